@@ -18,12 +18,19 @@ NOT_INHERITED = ("MAKEFLAGS", "MFLAGS", "ARGS")
 SKIP_LINE = re.compile(r"^ *SKIPPED\b *(.*)", re.MULTILINE)
 # Linux may divide the CPU among sessions before it looks at a process's priority; see "autogroup" in sched(7).
 AT_LOW_PRIORITY = ["sh", "-c", 'echo 19 2>/dev/null >/proc/self/autogroup; exec nice -n 19 "$@"', "sh"]
+# The commits of the releases whose stored data some tests need, by feature level.
+RELEASE_OF_LEVEL = {4: "12815b5", 5: "e482f425", 7: "ef2a18c1"}
 
 
 def released_program(commit):
     """The path of a release's server. Skips the current test if it is not built."""
     program = cache_dir() / "releases" / commit / "kvorum"
     return str(program) if program.is_file() else pytest.skip(f"release {commit} is not built; run `make release-build`")
+
+
+def program_of_level(level):
+    """The server of the release with this feature level. Mark the test `slow`."""
+    return released_program(RELEASE_OF_LEVEL[level])
 
 
 def run_program(*command, environment=None, limit_s=None, low_priority=False):

@@ -1,4 +1,4 @@
-"""A fault round during a rolling upgrade."""
+"""Upgrades: of a stopped cluster, and node by node around a fault."""
 
 import os
 
@@ -6,6 +6,7 @@ from harness import info, wait_until
 
 # The first feature level at which a failed write is fenced.
 FENCE_LEVEL = 7
+LAST_RELEASE_LEVEL, BUILD_LEVEL = 8, 9
 # The faults that can strike one cluster twice.
 DURING_UPGRADE = ("stall", "long_stall", "kill", "terminate", "pause", "isolate", "one_way", "reset", "loss", "kill_all")
 
@@ -15,34 +16,47 @@ def level(node) -> int:
         return int(info(client)["feature_level"])
 
 
-def wait_for_fence(nodes):
+def wait_for_level(nodes, wanted: int):
     """A new cluster, too, raises its level only after it has formed."""
-    wait_until("the feature level rises", lambda: all(level(node) >= FENCE_LEVEL for node in nodes))
+    wait_until(f"feature level {wanted} is in force", lambda: all(level(node) >= wanted for node in nodes))
 
 
 def make_old(nodes, old: str):
-    """`old` is the path of a release's server, or a feature level to which the current build is limited."""
+    """`old` is the path of a release's server, or a feature level at which the current build is held."""
     for node in nodes:
         if old.isdigit():
-            node.prefix = ["env", f"KVORUM_NEWEST_LEVEL={old}"]
+            node.settings["max-feature-level"] = old
         else:
             node.program = os.path.abspath(old)
+
+
+def stop_all(cluster):
+    for node in cluster.nodes:
+        assert node.stop() == 0, node.log_tail()
+
+
+def start_upgraded(cluster):
+    """Starts the stopped nodes of an old release with the current build."""
+    for node in cluster.nodes:
+        node.program = None
+        node.start()
+    wait_for_level(cluster.nodes, BUILD_LEVEL)
+    cluster.wait_healthy()
 
 
 def upgrade_around(strike, faults, when_upgraded):
     """Upgrades node by node. The fault strikes the mixed cluster, and again once the feature level has risen."""
     nodes, chance = faults.cluster.nodes, faults.chance
-    old_level = level(nodes[0])
     upgraded_at_fault = chance.randrange(1, len(nodes))
     for upgraded, node in enumerate(chance.sample(nodes, len(nodes))):
         if upgraded == upgraded_at_fault:
             strike()
             faults.wait_recovered()
         node.stop()
-        node.program, node.prefix = None, []
+        node.program = None
+        node.settings.pop("max-feature-level", None)
         faults.start(node)
         faults.wait_recovered()
-    wait_until("the feature level rises", lambda: all(level(node) > old_level for node in nodes))
-    faults.recorder.expects_fence = True
+    wait_for_level(nodes, BUILD_LEVEL)
     when_upgraded()
     strike()

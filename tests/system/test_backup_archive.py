@@ -107,17 +107,6 @@ def test_a_server_whose_copy_took_over_says_so_and_can_take_the_archive_back(ser
     kvorum("backup", "verify", archive.url)
 
 
-def test_an_upgraded_copy_leaves_the_archive_to_a_busy_older_server(server, archive, restored):
-    production = server(archive.settings, prefix=["env", "KVORUM_NEWEST_LEVEL=5"])
-    save(archive, production, "production")
-    production.stop()
-    staging = copy_of(server, production)
-    production.start()
-    staging.start().call("SET", "key", "staging")
-    wait_until("it gives up", lambda: production.call("INCR", "busy") and "take-over" in backup_status(staging)["storage_error"])
-    assert restored() == b"production"
-
-
 def test_of_two_servers_that_both_pass_for_the_original_one_gives_up(server, archive, restored):
     original, clone = server(archive.settings), server(Archive(archive.path.parent, "unused").settings)
     save(archive, original, "first")
@@ -367,21 +356,21 @@ def test_a_prefix_or_a_database_goes_into_a_live_cluster(server, cluster, archiv
 
 @pytest.mark.heavy
 def test_a_held_feature_level_keeps_the_way_back_open(server, archive, restored):
-    node = server(archive.settings, start=False)
+    node = server(archive.settings | {"max-feature-level": 8}, start=False)
     old = os.environ.get("KVORUM_OLD_BIN")
     for is_old in (True, False, True):
-        node.program, node.prefix = (old, ["env", "KVORUM_NEWEST_LEVEL=5"]) if is_old else (None, [])
-        node.settings = archive.settings | ({} if is_old else {"max-feature-level": 5})
+        node.program = old if is_old else None
         count = node.start().call("INCR", "count")
         save(archive, node, f"start {count}")
         with node.client() as client:
-            assert info(client, "everything")["feature_level"] == "5"
+            assert info(client, "everything")["feature_level"] == "8"
         node.stop()
-    node.program, node.prefix = None, []
+    node.program = None
+    del node.settings["max-feature-level"]
     assert restored() == b"start 3"
     save(archive, node.start(), "upgraded")
     assert (restored(), restored("--mark", "start 1")) == (b"upgraded", b"start 1")
     node.stop()
-    node.settings["max-feature-level"] = 5
+    node.settings["max-feature-level"] = 8
     with pytest.raises(RuntimeError, match="max-feature-level allows"):
         node.start()

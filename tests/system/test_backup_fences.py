@@ -12,7 +12,7 @@ from harness import ReplyError, wait_until
 pytestmark = pytest.mark.heavy
 
 ID = f"{ROOT}id"
-PREVIOUS_RELEASE = ["env", "KVORUM_NEWEST_LEVEL=8"]
+PREVIOUS_RELEASE = {"max-feature-level": 8}
 
 
 @pytest.fixture
@@ -21,8 +21,8 @@ def bucket():
     made.close()
 
 
-def writer(server, link, **options):
-    wait_for_full_backup(node := server(link.settings, **options))
+def writer(server, link, settings=None):
+    wait_for_full_backup(node := server(link.settings | (settings or {})))
     return node
 
 
@@ -48,9 +48,9 @@ def wait_overwritten(bucket, late):
     wait_until("the writer rewrites id", lambda: bucket.objects[ID] != late)
 
 
-@pytest.mark.parametrize("prefix", [[], PREVIOUS_RELEASE], ids=["same build", "previous release"])
-def test_a_take_over_fences_by_default(server, bucket, prefix):
-    old = writer(server, bucket.link(), prefix=prefix)
+@pytest.mark.parametrize("settings", [{}, PREVIOUS_RELEASE], ids=["same build", "previous release"])
+def test_a_take_over_fences_by_default(server, bucket, settings):
+    old = writer(server, bucket.link(), settings)
     new = successor(server, bucket.link())
     assert is_fenced(old) and not is_fenced(new)
 
@@ -93,7 +93,7 @@ def test_a_hung_renewal_does_not_delay_the_fence(server, bucket):
 
 
 def test_the_new_writer_repairs_id_for_a_site_of_the_previous_release(server, bucket):
-    old = writer(server, bucket.link(), prefix=PREVIOUS_RELEASE)
+    old = writer(server, bucket.link(), PREVIOUS_RELEASE)
     old.kill()
     late, new = bucket.objects[ID], successor(server, bucket.link())
     chain = backup_status(new)["chain"]

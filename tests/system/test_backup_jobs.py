@@ -229,18 +229,3 @@ def test_a_cluster_finishes_a_backup_after_losing_its_coordinator(cluster, archi
     del coordinator.settings["backup-url"]
     coordinator.start()
     wait_until("the missing URL is reported", lambda: "not set" in json.dumps(status(survivor)["backup"]["problems"]))
-
-
-def test_backups_begin_when_the_last_node_is_upgraded(cluster, archive):
-    made = cluster(settings=settings(archive), start=False)
-    for node in made.nodes:
-        node.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"]
-    made.start()
-    for node in made.nodes:
-        made.wait_healthy()
-        assert "feature level 5" in status(made.nodes[0])["backup"]["problems"][0]
-        assert not list(archive.iterdir())
-        node.stop()
-        node.prefix = []
-        node.start()
-    wait_ok(made.nodes[0])

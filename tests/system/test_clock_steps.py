@@ -197,7 +197,7 @@ def test_a_cluster_agrees_on_the_step(cluster, step_ms):
 
 
 def test_level_8_has_no_step(server):
-    client = server(DEBUG, prefix=["env", "KVORUM_NEWEST_LEVEL=8"]).client()
+    client = server(DEBUG | {"max-feature-level": 8}).client()
     client.call("DEBUG", "CLOCK", "OFFSET", HOUR_MS)
     client.call("SET", "key", 1, "PXAT", deadline_ms(HOUR_MS))
     assert is_near(client.call("PTTL", "key"), HOUR_MS + LIFE_MS)

@@ -12,8 +12,10 @@ import pytest
 from backups import kvorum
 from clusters import identity, keys_by_leader
 from harness import HOST, Disconnected, ReplyError, info, wait_until
+from programs import program_of_level
 from test_full_disk import start_on
 from test_whole_transactions import repeating
+from upgrading import make_old, start_upgraded, stop_all
 
 KEYS = [f"key{number}" for number in range(200)]
 STILL = {"node-timeout": 600_000, "cluster-balance": "off"}
@@ -74,18 +76,16 @@ def test_a_file_and_the_counts_have_all_keys(cluster, saved, engine):
     assert (node.directory / "dump.rdb").read_bytes()[:9] == b"REDIS0012"
 
 
+@pytest.mark.slow
 @pytest.mark.peer
 def test_an_upgraded_cluster_keeps_a_file_for_each_node(cluster, saved):
-    made = cluster(nodes=2, shards=2, replicas=1, settings={**STILL, "max-feature-level": 5})
+    made = cluster(nodes=2, shards=2, replicas=1, settings=STILL, start=False)
+    make_old(made.nodes, program_of_level(5))
+    made.start().wait_healthy()
     node = fill(made.nodes[0])
-    with pytest.raises(ReplyError, match="below feature level 6"):
-        node.call("SYNC")
-    for member in made.nodes:
-        member.stop()
-        del member.settings["max-feature-level"]
-        member.start()
-    wait_until("level 6", lambda: node.call("CONFIG", "SET", "cluster-data-scope", "auto"))
-    made.wait_healthy()
+    stop_all(made)
+    start_upgraded(made)
+    assert node.call("CONFIG", "GET", "cluster-data-scope")[1] == b"node"
     own_keys = saved(node).call("DBSIZE")
     assert 0 < own_keys < len(KEYS)
     wait_counted(node, own_keys)

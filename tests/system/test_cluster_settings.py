@@ -15,12 +15,11 @@ from cluster_settings import (
     values,
     without_effect,
 )
-from harness import ROOT, ReplyError, free_port, wait_until
-from upgrading import level, make_old
+from harness import ROOT, free_port, wait_until
+from programs import program_of_level
+from upgrading import make_old, start_upgraded, stop_all
 
 ALL = OF_SHARDS | OF_NODES
-# The first level that has the encoding settings in the metadata.
-SHARED_LEVEL = 8
 
 
 def restart_all(made):
@@ -101,25 +100,22 @@ def test_the_configuration_counts_unless_the_cluster_has_a_value(cluster):
     assert not without_effect(node, ENCODINGS, ["key"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old_level", [4, 7])
 def test_an_upgrade_adopts_the_values_of_idle_shards(cluster, old_level):
     made = cluster(shards=2, settings={"enable-debug-command": "yes"}, start=False)
-    make_old(made.nodes, str(old_level))
+    make_old(made.nodes, program_of_level(old_level))
     made.start().wait_healthy()
     first, keys = made.nodes[0], key_of_each_shard(made.nodes[0])
-    set_all(first, ENCODINGS)
-    with pytest.raises(ReplyError, match="feature level"):
-        first.call("CLUSTER", "UNSET", "stream-idmp-maxsize")
-    assert "hash-max-listpack-entries" not in without_effect(made.nodes[1], ENCODINGS, keys)
+    known = {name: ENCODINGS[name] for name in shown(first, ENCODINGS)}
+    set_all(first, known)
+    assert "hash-max-listpack-entries" not in without_effect(made.nodes[1], known, keys)
     for node in made.nodes:
         # Leaves no entry to replay.
         node.call("DEBUG", "RELOAD")
-        assert node.stop() == 0
-        node.prefix = []
-        node.start()
-        made.wait_healthy()
-    wait_until("the level rises", lambda: level(first) >= SHARED_LEVEL)
-    wait_in_force(made.nodes, ENCODINGS, keys)
+    stop_all(made)
+    start_upgraded(made)
+    wait_in_force(made.nodes, known, keys)
     made.check_replicas()
 
 

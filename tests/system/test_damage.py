@@ -6,9 +6,11 @@ import struct
 import threading
 import zlib
 
+import corpus
 import pytest
 from harness import Disconnected, ReplyError, info, leader_ports, wait_until
-from programs import released_program
+from programs import program_of_level
+from upgrading import make_old, start_upgraded, stop_all
 
 FAST = {"node-timeout": 2000, "scrub-bytes-per-second": "1gb"}
 UNSCRUBBED = {**FAST, "scrub-interval": 0}
@@ -371,21 +373,19 @@ def test_scrub_reports_no_false_difference(cluster, tmp_path):
         writer.join()
 
 
-@pytest.fixture(params=["simulated", pytest.param("released", marks=pytest.mark.slow)])
-def run_old_build(request):
-    """Switches a node to and from the level before checksums: this build limited to it, or its release."""
-    program = released_program("12815b5") if request.param == "released" else None
-
-    def switch(node, old=True):
-        node.program = program if old else None
-        node.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"] if old else []
-
-    return switch
+def test_the_file_of_the_corpus_gains_checksums(tmp_path):
+    expected = corpus.unpack(corpus.fixture(4, "btree"), tmp_path)
+    assert b"@checksums" not in (tmp_path / "data/shard-1/btree/data.mdb").read_bytes()
+    with corpus.open_server(tmp_path / "data", "btree") as node:
+        wait_for_checksums(node)
+        node.kill()
+        assert corpus.state(node.start()).items() <= expected.items()
 
 
-def test_old_file_gains_checksums_across_crashes(server, run_old_build):
+@pytest.mark.slow
+def test_old_file_gains_checksums_across_crashes(server):
     node = server(engine="btree", settings={"shards": 1}, start=False)
-    run_old_build(node)
+    node.program = program_of_level(4)
     data = {
         **DATA,
         **{f"large:{n}".encode(): random.Random(n).randbytes(100 + n * 7 % 9000) for n in range(1500)},
@@ -393,7 +393,7 @@ def test_old_file_gains_checksums_across_crashes(server, run_old_build):
     fill(node.start(), data)
     snapshot(node)
     node.stop()
-    run_old_build(node, False)
+    node.program = None
     for _ in range(3):
         node.start()
         wait_until(
@@ -409,37 +409,19 @@ def test_old_file_gains_checksums_across_crashes(server, run_old_build):
     assert read_all(node)
 
 
-@pytest.mark.heavy
-def test_node_can_go_back_until_the_level_is_in_force(cluster, run_old_build):
+@pytest.mark.slow
+def test_a_change_from_before_the_checksums_is_found_by_comparison(cluster):
     made = cluster(settings={"node-timeout": 2000}, engine="btree", start=False)
-    for node in made.nodes:
-        run_old_build(node)
+    make_old(made.nodes, program_of_level(4))
     made.start().wait_healthy()
-    fill(made.nodes[0])
-    made.wait_healthy()
-
-    def restart(node, old):
-        snapshot(node)
-        node.stop()
-        run_old_build(node, old)
-        node.start()
-        made.wait_healthy()
-
-    first, second, third = made.nodes
-    restart(first, old=False)
-    lead(first)
+    first, _, third = made.nodes
     fill(first)
-    with pytest.raises(ReplyError, match="level"):
-        first.call("SCRUB")
-    restart(first, old=True)
-    lead(first)
-    assert read_all(first) == []
-
-    # Without checksums this change goes unnoticed. The comparison finds it after the upgrade.
-    restart(third, old=True)
+    made.wait_healthy()
+    for node in made.nodes:
+        snapshot(node)
+    stop_all(made)
     change_value(third, "btree")
-    for node in (third, first, second):
-        restart(node, old=False)
+    start_upgraded(made)
     wait_for_checksums(*made.nodes)
     made.wait_leaders_at_home()
     scrub(*made.nodes)

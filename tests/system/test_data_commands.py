@@ -1,4 +1,4 @@
-"""Data commands answer as in Redis 8 from feature level 5 on, and as before below it."""
+"""Data commands answer as in Redis 8 where that differs from Redis 7."""
 
 import math
 import random
@@ -30,41 +30,37 @@ def test_doubles_have_the_digits_of_redis(server):
     assert b"99999999999999990000000" in texts[0]
 
 
-# A request after `SETUP`, its reply at level 4, and its reply at level 5. An error is its text.
+# A request after `SETUP`, and its reply. An error is its text.
 SETUP = ["FLUSHALL", "ZADD z 0.1 m", "GEOADD g 1 2 m", "RPUSH l a", "SET s 1", "HSET h f v", f"SET long {'x' * 40}"]
-CHANGES = [
-    ("ZSCORE z m", b"0.10000000000000001", b"0.1"),
-    ("ZINCRBY z 0 m", b"0.10000000000000001", b"0.1"),
-    ("ZPOPMIN z", [b"m", b"0.10000000000000001"], [b"m", b"0.1"]),
-    ("ZRANGE z 0 0 WITHSCORES", [b"m", b"0.10000000000000001"], [b"m", b"0.1"]),
-    ("ZSCAN z 0", [b"0", [b"m", b"0.10000000000000001"]], [b"0", [b"m", b"0.1"]]),
-    ("ZSCAN z 0 NOSCORES", "ERR syntax error", [b"0", [b"m"]]),
-    ("ZUNIONSTORE d 1 z AGGREGATE COUNT", "ERR syntax error", 1),
-    ("GEOPOS g m", [[b"0.99999994039535522", b"2.0000001856465488"]], [[b"0.9999999403953552", b"2.000000185646549"]]),
-    ("SSCAN none -1", [b"0", []], "ERR invalid cursor"),
-    ("OBJECT ENCODING l", b"quicklist", b"listpack"),
-    ("OBJECT ENCODING long", b"embstr", b"raw"),
-    ("OBJECT REFCOUNT s", 2**31 - 1, 1),
-    ("SET s 2 IFEQ 1 XX", "ERR syntax error", "OK"),
-    ("HSETEX h NX FIELDS 1 f w", "ERR unknown argument: NX", 0),
-    ("HEXPIRE h 9 FIELDS 1 f NX", "ERR The `numfields` parameter must match the number of arguments", [1]),
-    ("HGETEX h FIELDS 0 f", "ERR Number of fields must be a positive integer", "ERR invalid number of fields"),
+REPLIES = [
+    ("ZSCORE z m", b"0.1"),
+    ("ZINCRBY z 0 m", b"0.1"),
+    ("ZPOPMIN z", [b"m", b"0.1"]),
+    ("ZRANGE z 0 0 WITHSCORES", [b"m", b"0.1"]),
+    ("ZSCAN z 0", [b"0", [b"m", b"0.1"]]),
+    ("ZSCAN z 0 NOSCORES", [b"0", [b"m"]]),
+    ("ZUNIONSTORE d 1 z AGGREGATE COUNT", 1),
+    ("GEOPOS g m", [[b"0.9999999403953552", b"2.000000185646549"]]),
+    ("SSCAN none -1", "ERR invalid cursor"),
+    ("OBJECT ENCODING l", b"listpack"),
+    ("OBJECT ENCODING long", b"raw"),
+    ("OBJECT REFCOUNT s", 1),
+    ("SET s 2 IFEQ 1 XX", "OK"),
+    ("HSETEX h NX FIELDS 1 f w", 0),
+    ("HEXPIRE h 9 FIELDS 1 f NX", [1]),
+    ("HGETEX h FIELDS 0 f", "ERR invalid number of fields"),
 ]
 
 
-@pytest.mark.parametrize("level", [4, 5])
-def test_replies_change_with_level_5(server, level):
-    node = server({"appendonly": "no", "save": ""}, start=False)
-    node.prefix = ["env", f"KVORUM_NEWEST_LEVEL={level}"]
-    node.start()
-    with node.client() as client:
-        for request, *expected in CHANGES:
+def test_replies_are_those_of_redis_8(server):
+    with server({"appendonly": "no", "save": ""}).client() as client:
+        for request, expected in REPLIES:
             reply = client.pipeline([line.split() for line in (*SETUP, request)])[-1]
-            assert (str(reply) if isinstance(reply, ReplyError) else reply) == expected[level - 4], request
+            assert (str(reply) if isinstance(reply, ReplyError) else reply) == expected, request
         _, emptiness = client.pipeline([("RPUSH", "blank", ""), ("SORT", "blank")])
-        assert isinstance(emptiness, ReplyError) == (level == 5)
+        assert isinstance(emptiness, ReplyError)
         *_, (_, _, count) = client.pipeline([["MULTI"], ["FLUSHALL"], ["SET", "k", "v", "PXAT", 1], ["DBSIZE"], ["EXEC"]])
-        assert count == (level == 4)
+        assert count == 0
 
 
 @pytest.mark.peer

@@ -5,6 +5,8 @@ from contextlib import ExitStack
 import pytest
 from clusters import identity, leaders, status, terms, wait_healthy
 from harness import free_port, info, wait_until
+from programs import program_of_level
+from upgrading import make_old, start_upgraded, stop_all
 
 QUICK = {"cluster-balance-half-life": 1500}
 KEYS = [f"key:{number}" for number in range(200)]
@@ -42,12 +44,14 @@ def test_a_large_shard_splits_unless_the_number_is_pinned(cluster):
     assert (automatic.call("EXISTS", *KEYS), shards_and_notes(pinned)[0]) == (len(KEYS), 1)
 
 
+@pytest.mark.slow
 def test_an_upgraded_cluster_keeps_its_shards(cluster):
-    cluster = cluster(shards="auto", settings={"max-feature-level": 5, "io-threads": 1})
-    for node in cluster.nodes:
-        node.stop()
-        del node.settings["max-feature-level"]
-        node.start()
+    cluster = cluster(shards=3, settings={"io-threads": 1}, start=False)
+    make_old(cluster.nodes, program_of_level(5))
+    cluster.start().wait_healthy()
+    stop_all(cluster)
+    start_upgraded(cluster)
+    node = cluster.nodes[-1]
     wait_until("the status advises", lambda: "every node holds all 3 shards" in shards_and_notes(node)[1])
     wait_healthy(node)
     for count, expected in [("auto", 3), (1, 1), ("auto", 1)]:

@@ -1,4 +1,4 @@
-"""Encodings and stream nodes that depend on how a value was made: as in Redis 8 from level 5 on, and unchanged below it."""
+"""Encodings and stream nodes that depend on how a value was made are as in Redis 8."""
 
 import pytest
 
@@ -6,30 +6,25 @@ SETTINGS = {"hash-max-listpack-entries": 3, "set-max-intset-entries": 4, "stream
 SIX = "SADD a 1 2 3 4 5 6"
 EXPIRE = "HEXPIRE k 1000 FIELDS 1 f"
 
-# Commands, and the encoding of `k` after them at level 4 and in Redis 8.
+# Commands, and the encoding of `k` after them.
 CASES = [
-    (["HSET k f 1 f 2 f 3"], "listpack", "listpack"),
-    (["HSET k f 1 f 2 f 3 f 4"], "listpack", "hashtable"),
-    (["HSET k f 1", "HMSET k f 1 f 2 f 3 f 4"], "listpack", "hashtable"),
-    (["HSETEX k EX 1000 FIELDS 4 f 1 f 2 f 3 f 4"], "listpackex", "hashtable"),
-    (["HSET k f 1 g 1", EXPIRE, "HSET k g 1 g 2 g 3 g 4"], "listpackex", "hashtable"),
-    (["HSET k f 1", EXPIRE, "RENAME k a", "COPY a k"], "listpackex", "listpackex"),
-    ([SIX, "SINTERSTORE k a"], "hashtable", "listpack"),
-    ([SIX, "SADD b 1 2 3 4 x", "SINTERSTORE k a b"], "intset", "intset"),
-    ([SIX, "SUNIONSTORE k a"], "hashtable", "hashtable"),
-    ([SIX, "SADD b 1 2 3", "SDIFFSTORE k a b"], "intset", "intset"),
-    ([SIX, "SADD b 1", "SADD c 2", "SADD d 3", "SDIFFSTORE k a b c d"], "intset", "hashtable"),
+    (["HSET k f 1 f 2 f 3"], "listpack"),
+    (["HSET k f 1 f 2 f 3 f 4"], "hashtable"),
+    (["HSET k f 1", "HMSET k f 1 f 2 f 3 f 4"], "hashtable"),
+    (["HSETEX k EX 1000 FIELDS 4 f 1 f 2 f 3 f 4"], "hashtable"),
+    (["HSET k f 1 g 1", EXPIRE, "HSET k g 1 g 2 g 3 g 4"], "hashtable"),
+    (["HSET k f 1", EXPIRE, "RENAME k a", "COPY a k"], "listpackex"),
+    ([SIX, "SINTERSTORE k a"], "listpack"),
+    ([SIX, "SADD b 1 2 3 4 x", "SINTERSTORE k a b"], "intset"),
+    ([SIX, "SUNIONSTORE k a"], "hashtable"),
+    ([SIX, "SADD b 1 2 3", "SDIFFSTORE k a b"], "intset"),
+    ([SIX, "SADD b 1", "SADD c 2", "SADD d 3", "SDIFFSTORE k a b c d"], "hashtable"),
 ]
 
 
-@pytest.fixture(params=[4, 5])
-def level(request):
-    return request.param
-
-
 @pytest.fixture
-def client(server, engine, level):
-    with server(SETTINGS, engine, prefix=["env", f"KVORUM_NEWEST_LEVEL={level}"]).client() as connection:
+def client(server, engine):
+    with server(SETTINGS, engine).client() as connection:
         yield connection
 
 
@@ -39,19 +34,18 @@ def encoding_after(client, lines):
     return client.call("OBJECT", "ENCODING", "k").decode()
 
 
-def test_encodings_follow_the_arguments(client, level):
-    for lines, before, now in CASES:
-        assert encoding_after(client, lines) == (now if level == 5 else before), lines
+def test_encodings_follow_the_arguments(client):
+    for lines, expected in CASES:
+        assert encoding_after(client, lines) == expected, lines
 
 
-def test_the_copy_of_a_table_with_expiring_fields_is_a_table(client, engine, level):
+def test_the_copy_of_a_table_with_expiring_fields_is_a_table(client):
     lines = ["HSET k f 1 g 2 h 3 i 4", "HDEL k h i", EXPIRE, "RENAME k a", "COPY a k"]
-    assert encoding_after(client, lines) == ("listpackex" if (engine, level) == ("hash", 4) else "hashtable")
+    assert encoding_after(client, lines) == "hashtable"
 
 
-def test_xadd_continues_the_node_before_an_emptied_one(client, engine, level):
+def test_xadd_continues_the_node_before_an_emptied_one(client):
     for line in ["XADD s 1 f v", "XADD s 2 f " + "v" * 200, "XDEL s 2", "XADD s 3 f v"]:
         client.call(*line.split())
     # Only whole nodes are trimmed.
-    trimmed = client.call("XTRIM", "s", "MAXLEN", "~", 1)
-    assert trimmed == (0 if level == 5 or engine == "hash" else 1)
+    assert client.call("XTRIM", "s", "MAXLEN", "~", 1) == 0

@@ -75,11 +75,3 @@ def test_expired_fields_are_named(server, engine, sweeps):
             time.sleep(0.01)
             node.call("HSET", "h", "c", 1)
         assert sorted(listener.read()[2].split(b",")) == [b"1:a", b"2:bb"]
-
-
-def test_a_cluster_below_level_6_refuses_the_flags(cluster):
-    nodes = cluster(settings={"max-feature-level": 5}).nodes
-    with nodes[0].client() as client:
-        refusal, accepted = client.pipeline([("CONFIG", "SET", "notify-keyspace-events", it) for it in ("hS", "hK")])
-    assert "level 6" in str(refusal)
-    assert accepted == "OK"

@@ -211,11 +211,6 @@ def test_filters_travel_from_and_to_valkey(server, engine, scripted_master, tmp_
     loaded.stop()
     assert loaded.start().call("DUMP", "seen") == payload
 
-    older = server({"max-feature-level": 5})
-    for command in reserve, ("RESTORE", "seen", 0, payload), ("BF.LOADCHUNK", "seen", *live.call("BF.SCANDUMP", "seen", 0)):
-        with pytest.raises(ReplyError):
-            older.call(*command)
-
 
 def test_an_import_reports_the_items_that_exceed_a_filters_limit(server, tmp_path):
     insert = f"BF.INSERT seen CAPACITY 1 ERROR 1e-9 TIGHTENING 1e-200 SEED {'a' * 31}b EXPANSION 1 ITEMS 1 2 3"

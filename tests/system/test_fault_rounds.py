@@ -65,7 +65,7 @@ def test_stalls_find_repeated_and_late_writes(fault, bug):
 
 @pytest.mark.heavy
 def test_round_during_an_upgrade():
-    play("upgrade", "stall", "--upgrade-from", 6)
+    play("upgrade", "stall", "--upgrade-from", 8)
 
 
 @pytest.mark.heavy

@@ -12,14 +12,10 @@ def matches(node, texts, pattern):
 
 
 def test_bounded_repetitions(server):
-    node, old = server(), server(start=False)
-    old.prefix = ["env", "KVORUM_NEWEST_LEVEL=5"]
-    old.start()
+    node = server()
     codes = [f"shelf.{number}/part{number}.box" for number in range(10_000)]
     for pattern in ("^[a-z0-9.]{1,64}/[a-z0-9.]{1,255}$", ".{1,255}box"):
         assert matches(node, codes, pattern) == len(codes)
-        with pytest.raises(ReplyError, match="steps"):
-            matches(old, codes, pattern)
     for pattern in ("a[a-z]{1,999}!", "A(?i:[a-z]){1,999}!", "^a*[a-z]{1,999}!"):
         with pytest.raises(ReplyError, match="steps"):
             matches(node, ["aA" * 50_000], pattern)

@@ -133,18 +133,6 @@ def test_each_run_draws_the_same_member(server, draw):
         assert stat(client, "reruns") <= 20
 
 
-def test_the_highest_time_limit_of_level_5_applies_there(cluster):
-    node = cluster(nodes=1, shards=4, replicas=1, settings={"max-feature-level": 5, "enable-debug-command": "yes"}).nodes[0]
-    node.call("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
-    slow = ("EVAL", "for _ = 1, 11 do redis.call('DEBUG', 'SLEEP', 0.1) end return redis.call('MSET', 'a', 1, 'b', 1)", 2, "a", "b")
-    with pytest.raises(ReplyError, match="level 6"):
-        node.call("CONFIG", "SET", "cross-shard-max-ms", 600_001)
-    with pytest.raises(ReplyError, match=r"cross-shard-max-ms \(1000\)"):
-        node.call(*slow)
-    node.call("CONFIG", "SET", "cross-shard-max-ms", 600_000)
-    assert node.call(*slow) == "OK"
-
-
 @pytest.mark.parametrize("entrance", [0, 1], ids=["same node", "other node"])
 def test_a_long_script_holds_up_only_the_clients_of_its_slots(cluster, entrance):
     made = cluster(nodes=2, shards=4, replicas=1, settings={"enable-debug-command": "yes"})

@@ -4,6 +4,7 @@ import random
 
 import pytest
 from harness import ReplyError, wait_until
+from programs import program_of_level
 
 DISK_ENGINES = pytest.mark.parametrize("engine", ["lsm", "btree"])
 SETTINGS = {"enable-debug-command": "yes", "appendonly": "yes"}
@@ -104,14 +105,15 @@ def test_a_restart_does_not_build_the_strings_that_the_files_have(server, engine
     assert node.resident_bytes("VmHWM") < offset / 2
 
 
+@pytest.mark.slow
 @DISK_ENGINES
 def test_a_long_string_of_an_earlier_level_is_read_and_changed(server, engine):
     node, value = server(SETTINGS, engine, start=False), random.Random(1).randbytes(2_000_000)
-    node.prefix = ["env", "KVORUM_NEWEST_LEVEL=7"]
+    node.program = program_of_level(7)
     node.start().call("SET", "key", value)
     node.call("APPEND", "key", "7")
     node.stop()
-    node.prefix = []
+    node.program = None
     assert node.start().call("GETRANGE", "key", -3, -1) == value[-2:] + b"7"
     node.call("APPEND", "key", "8")
     node.kill()

@@ -35,9 +35,8 @@ def test_an_ordered_load_writes_at_most_eight_bytes_for_each_byte(server):
     assert written_bytes(node) - before <= 8 * 200_000 * len(name(0) + VALUE.encode())
 
 
-@pytest.mark.parametrize("level", [7, 8])
-def test_a_scan_finds_new_keys_after_a_crash_and_a_restart(server, level):
-    node = server({"shards": 1, "max-feature-level": level}, "btree")
+def test_a_scan_finds_new_keys_after_a_crash_and_a_restart(server):
+    node = server({"shards": 1}, "btree")
     load(node, range(40_000))
     assert node.call("DEL", *map(name, range(0, 40_000, 2))) == 20_000
     expected = list(map(name, range(1, 40_000, 2)))

@@ -38,7 +38,6 @@ def test_status_names_the_planted_bugs_of_another_node(cluster):
     wait_until("the status names the bug", lambda: note in str(status(asked)))
 
 
-def test_a_lowered_feature_level_is_logged(server):
-    assert "KVORUM_NEWEST_LEVEL" not in server().log_path.read_text()
-    lowered = server(prefix=["env", "KVORUM_NEWEST_LEVEL=1"])
-    assert "KVORUM_NEWEST_LEVEL limits this server to feature level 1" in lowered.log_path.read_text()
+def test_a_held_feature_level_is_logged(server):
+    assert "max-feature-level" not in server().log_path.read_text()
+    assert "max-feature-level holds this server at level 8" in server({"max-feature-level": 8}).log_path.read_text()

@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 from backups import kvorum
 from clusters import codes, leader_first, start_behind_proxies, status, wait_for_problem, wait_healthy
-from harness import HOST, ROOT, Client, ReplyError, free_port, info, wait_until
+from harness import HOST, ROOT, Client, free_port, info, wait_until
 
 
 def metrics(node):
@@ -58,7 +58,6 @@ def test_a_pause_shows_everywhere(server, cluster, nodes, mode):
 @pytest.mark.parametrize("how", ["stop", "kill"])
 def test_a_pause_ends_with_the_node_that_took_it(cluster, how):
     first, second, third = cluster().nodes
-    wait_until("all features are on", lambda: status(third)["feature_level"]["in_force"] >= 7)
     second.call("CLIENT", "PAUSE", 300_000, "WRITE")
     third.call("CLIENT", "PAUSE", 900_000, "WRITE")
     for node, left_ms in [(third, range(1, 300_001)), (second, [0])]:
@@ -126,15 +125,9 @@ def test_an_unrelated_server_at_a_lost_address_does_not_prevent_recovery(cluster
     assert "takes the place" in recover(asked, server, ["--force"])
 
 
-def test_a_held_level_is_explained_and_keeps_the_way_back_open(cluster):
-    node = cluster(settings={"max-feature-level": 5}).nodes[0]
-    wait_until("level 5", lambda: node.call("ACL", "SETUSER", "ops", "-backup|now"))
-    assert "max-feature-level" in str(status(node)["notes"])
-    for command in ["FT._LIST", "ACL SETUSER ops -backup|takeover", "ACL SETUSER ops (+client|ordered)"]:
-        with pytest.raises(ReplyError, match=r"level 6.*max-feature-level"):
-            node.call(*command.split())
-    node.call("CLIENT", "PAUSE", 600_000, "WRITE")
-    wait_for_problem(node, "unclassified", "paused")
+def test_a_held_level_is_explained(cluster):
+    node = cluster(settings={"max-feature-level": 8}).nodes[0]
+    assert "max-feature-level holds this node at level 8" in str(status(node)["notes"])
 
 
 def test_memory_is_low_before_writes_fail(server):

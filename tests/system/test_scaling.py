@@ -192,16 +192,6 @@ def test_a_large_request_does_not_split_a_cluster_that_is_under_half_full(cluste
     assert shards(made) == 1
 
 
-def test_a_cluster_below_level_7_still_splits_by_size(cluster):
-    made = cluster(shards="auto", settings=QUICK | {"max-feature-level": 6, "cluster-shard-max-bytes": "2mb"})
-
-    def has_split():
-        made.nodes[0].call("MSET", *(word for key in KEYS for word in (key, "x" * 30_000)))
-        return shards(made) == 3
-
-    wait_until("it splits", has_split)
-
-
 def on_small_disks(cluster, small_disk, engine, mib=DISK_MIB):
     settings = DEBUG | {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
     made = cluster(shards="auto", settings=settings, engine=engine, start=False)

@@ -1,4 +1,4 @@
-"""Cursors survive Lua's numbers and an upgrade."""
+"""Cursors survive Lua's numbers."""
 
 import pytest
 
@@ -17,12 +17,12 @@ def fill(node):
     return node
 
 
-def walk(node, *command, cursor=0, digits=14):
+def walk(node, *command, cursor=0):
     found = []
     with node.client() as client:
         while cursor != b"0":
             cursor, some = client.call(*command, cursor)
-            assert len(cursor) <= digits
+            assert len(cursor) <= 14
             found += some
     return found
 
@@ -37,17 +37,6 @@ def test_a_script_converts_cursors(server, engine, shards):
 
 def test_cursors_of_a_cluster_are_short(cluster, engine):
     node = fill(cluster(nodes=1, replicas=1, shards=4, engine=engine).nodes[0])
-    assert sorted(walk(node, "SCAN")) == KEYS
-
-
-@pytest.mark.parametrize("shards", [1, 4])
-def test_a_scan_goes_on_after_an_upgrade(server, engine, shards):
-    node = server({"shards": shards}, engine, start=False)
-    node.prefix = ["env", "KVORUM_NEWEST_LEVEL=5"]
-    cursor, first = fill(node.start()).call("SCAN", 0, "COUNT", 100)
-    node.stop()
-    node.prefix = []
-    assert sorted(first + walk(node.start(), "SCAN", cursor=cursor, digits=15)) == KEYS
     assert sorted(walk(node, "SCAN")) == KEYS
 
 

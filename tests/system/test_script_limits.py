@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import ReplyError, leader_ports, wait_until
+from programs import program_of_level
 
 MIB = 1 << 20
 STEPS, MEMORY = "ended at script-max-steps", "ended at script-max-memory"
-LEVEL_4 = ["env", "KVORUM_NEWEST_LEVEL=4"]
-LEVEL_8 = ["env", "KVORUM_NEWEST_LEVEL=8"]
+LEVEL_8 = {"max-feature-level": 8}
 ADDRESS_SPACE_4_GIB = ["prlimit", f"--as={4 << 30}"]
 
 
@@ -131,7 +131,7 @@ PROBES = {
     "while true do redis.call('copy', 'page', 'copy', 'replace') redis.call('incr', 'copies') end",
 }
 PROBE_SETTINGS = {"script-max-steps": 1_000_000, "script-max-memory": "2mb"}
-# Changing one of these makes replicas of two builds differ. Level 4 has the results of the released build.
+# Changing one of these makes replicas of two builds differ. The results of level 5 hold up to level 8.
 PROBE_RESULTS = {
     4: [b"f6d7eb02485581931b5a4f194ffa39f302140c53table: 0x00009df0", b"82table: 0x0000a8b8 257", b"736", b"49"],
     5: [b"dfb2489f92c9c036ef46bc6ab17d70d519059aadtable: 0x00006490", b"114table: 0x00004c20 295", b"1150", b"639"],
@@ -143,17 +143,25 @@ def probe(node):
     return node.call("MGET", *PROBES)
 
 
-def test_an_entry_runs_as_it_did_at_its_level(server):
-    node = server(PROBE_SETTINGS, prefix=LEVEL_4)
-    assert probe(node) == PROBE_RESULTS[4]
+@pytest.mark.slow
+def test_an_entry_runs_as_it_did_at_level_4(server):
+    node = server(PROBE_SETTINGS, start=False)
+    node.program = program_of_level(4)
+    assert probe(node.start()) == PROBE_RESULTS[4]
     node.kill()
-    node.prefix = LEVEL_8
+    node.program = None
+    node.settings |= LEVEL_8
     assert node.start().call("MGET", *PROBES) == PROBE_RESULTS[4]
     # The interpreter now has the images of level 4 for the same texts.
     node.call("FLUSHALL")
     assert probe(node) == PROBE_RESULTS[5]
+
+
+def test_an_entry_runs_as_it_did_at_level_8(server):
+    node = server(PROBE_SETTINGS | LEVEL_8)
+    assert probe(node) == PROBE_RESULTS[5]
     node.kill()
-    node.prefix = []
+    del node.settings["max-feature-level"]
     assert node.start().call("MGET", *PROBES) == PROBE_RESULTS[5]
     node.call("FLUSHALL")
     assert probe(node) == [PROBE_RESULTS[5][0], None, None, None]
@@ -164,7 +172,7 @@ def test_steps_cost_what_they_did_at_level_8(server):
     script = "for i = 1, 99 do redis.call('copy', 'n', 'copy', 'replace') redis.call('incr', 'n') "
     script += "cjson.decode(cjson.encode({('ab'):rep(i):gsub('%a', cmsgpack.pack)})) end "
     script += "return {os.clock() * 1e8, tostring({}), collectgarbage('count')}"
-    assert server().call("EVAL", script, 0) == server(prefix=LEVEL_8).call("EVAL", script, 0)
+    assert server().call("EVAL", script, 0) == server(LEVEL_8).call("EVAL", script, 0)
 
 
 BUSY_FOR_A_WHILE = " local a, b = ('a'):rep(1e5) .. 1, ('a'):rep(1e5) .. 2 for i = 1, 4e4 do assert(a < b) end return 1"

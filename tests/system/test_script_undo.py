@@ -234,8 +234,8 @@ def test_the_cpu_time_limit_leaves_no_write(server):
 
 
 def test_an_entry_of_level_8_keeps_its_writes(server):
-    node = server(LIMITS, prefix=["env", "KVORUM_NEWEST_LEVEL=8"])
+    node = server(LIMITS | {"max-feature-level": 8})
     call = ("EVAL", "redis.call('incr', 'n') while true do end", 0)
     assert node.client().pipeline([call, ("GET", "n")])[1] == b"1"
-    node.prefix = []
+    del node.settings["max-feature-level"]
     assert restart(node).pipeline([call, ("GET", "n")])[1] == b"1"

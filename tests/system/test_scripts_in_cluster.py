@@ -1,13 +1,14 @@
-"""What differs between nodes reaches a logged script alike on all replicas, and only from feature level 5."""
+"""What differs between nodes reaches a logged script alike on all replicas."""
 
 import threading
 import time
 
+import pytest
 from clusters import wait_healthy
 from harness import raft_shards, wait_until
 from network import Network, make
+from programs import program_of_level
 
-LEVEL_4 = ["env", "KVORUM_NEWEST_LEVEL=4"]
 OBSERVES = """
 for i = 1, 300 do redis.call('hset', KEYS[2], i, i) end
 for i = 1, 290 do redis.call('hdel', KEYS[2], i) end
@@ -108,20 +109,28 @@ BY_LEVEL = [
 ]
 
 
+def stored(node):
+    return [text.decode() for text in node.call("MGET", *range(len(BY_LEVEL)))]
+
+
+def store(node):
+    for key, (expression, *_) in enumerate(BY_LEVEL):
+        node.call("EVAL", f"redis.call('set', {key}, tostring(select(2, pcall(function() return {expression} end))))", 0)
+    return stored(node)
+
+
+def test_new_entries_have_the_results_of_redis_8(server):
+    for (expression, before, after), text in zip(BY_LEVEL, store(server()), strict=True):
+        assert after in text and before not in text, expression
+
+
+@pytest.mark.slow
 def test_old_entries_keep_their_results(server):
-    def stored():
-        return [text.decode() for text in node.call("MGET", *range(len(BY_LEVEL)))]
-
-    def store():
-        for key, (expression, *_) in enumerate(BY_LEVEL):
-            node.call("EVAL", f"redis.call('set', {key}, tostring(select(2, pcall(function() return {expression} end))))", 0)
-        return stored()
-
-    node = server({"appendfsync": "always"}, prefix=LEVEL_4)
-    old = store()
+    node = server({"appendfsync": "always"}, start=False)
+    node.program = program_of_level(4)
+    old = store(node.start())
+    for (expression, before, _), text in zip(BY_LEVEL, old, strict=True):
+        assert before in text, expression
     node.kill()
-    node.prefix = []
-    node.start()
-    assert stored() == old
-    for (expression, before, after), old_text, new_text in zip(BY_LEVEL, old, store(), strict=True):
-        assert before in old_text and after in new_text and before not in new_text, expression
+    node.program = None
+    assert stored(node.start()) == old

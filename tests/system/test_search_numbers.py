@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from harness import wait_until
 from test_search import found
 from test_search_options import last_values
 
@@ -65,20 +64,3 @@ def test_steps_tell_long_integers_apart(server, on, schema, load):
 def test_the_filter_of_an_index_takes_one_id(server, on):
     fill(node := server(), on, f"FILTER @n=={ID} SCHEMA $.other TAG")
     assert found(node) == [KEYS[NUMBERS.index(ID)]]
-
-
-def test_all_shards_round_alike_until_the_last_node_is_upgraded(cluster):
-    made = cluster(nodes=2, shards=2, replicas=1, start=False)
-    old = made.nodes[0]
-    old.prefix = ["env", "KVORUM_NEWEST_LEVEL=7"]
-    made.start()
-    fill(old, "HASH", "SCHEMA n NUMERIC")
-
-    def distinct():
-        return {int(last_values(node, "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @n")[0]) for node in made.nodes}
-
-    assert distinct() == {len({float(it) for it in NUMBERS})}
-    old.stop()
-    old.prefix = []
-    old.start()
-    wait_until("exact numbers", lambda: distinct() == {len(NUMBERS)})

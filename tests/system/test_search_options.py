@@ -222,16 +222,6 @@ def test_changing_a_setting_needs_the_permission_for_config_set(server):
         assert read == [["MINPREFIX", b"3" if may_set else b"2"]]
 
 
-def test_a_held_level_refuses_what_older_nodes_cannot_run(server):
-    node = server({"max-feature-level": 6})
-    create(node)
-    node.call("HSET", "d:1", "n", 1)
-    assert node.call("FT.AGGREGATE", "i", "*", "LOAD", 1, "n", "WITHCURSOR") == [[1, [b"n", b"1"]], 0]
-    for request in ["FT.CREATE j FILTER 1 SCHEMA n TAG", "FT.SEARCH i red SCORER BM25STD.NORM", "FT.HYBRID i SEARCH a VSIM @v $q"]:
-        with pytest.raises(ReplyError, match="level 7"):
-            node.call(*request.split())
-
-
 @pytest.mark.heavy
 def test_a_burst_of_abandoned_cursors_refuses_no_write(server):
     with server().client() as client:

@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import corpus
 import pytest
 from backups import Archive, backup_status, kvorum, wait_for_full_backup
 from clusters import codes, identity, status, wait_for_problem, wait_healthy
@@ -163,8 +164,8 @@ def test_no_other_client_can_write_to_a_fenced_cluster_during_a_restore(server, 
         assert list(pool.map(accepted_writes, old)) == [[]] * 3 and restores.result()
 
 
-def test_a_writer_that_would_ignore_the_fence_is_not_reported_as_fenced(server, archive):
-    archive.mark(server(archive.settings | {"max-feature-level": 7}), "before")
+def test_a_writer_that_would_ignore_the_fence_is_not_reported_as_fenced(tmp_path, server, archive):
+    corpus.unpack(corpus.fixture(7, "shards"), tmp_path)
     new = server(archive.settings)
     wait_until("it finds the archive", lambda: backup_status(new)["storage_error"])
     assert "would ignore a fence" in kvorum("backup", "take-over", "--fence", "--node", new.address, code=1)

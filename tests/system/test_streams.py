@@ -266,22 +266,3 @@ def test_a_redis_replica_reaches_the_same_state(server):
             client.pipeline([*random_commands(seed, 200), ("SET", "round", seed)])
             wait_until("the replica has it all", lambda seed=seed: copy.call("GET", "round") == b"%d" % seed)
             assert comparable(state(copy), ignored) == comparable(state(client), ignored), seed
-
-
-def test_level_4_answers_as_its_release(server):
-    with server(SETTINGS, prefix=["env", "KVORUM_NEWEST_LEVEL=4"]).client() as client:
-        client.pipeline([*(("XADD", "s", n, "f", "v") for n in (1, 2, 3)), ("XGROUP", "CREATE", "s", "g", 0)])
-        read = ("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "STREAMS", "s", ">")
-        client.pipeline([read, ("XDEL", "s", 2), read])
-        assert client.call("XINFO", "GROUPS", "s")[0][-4:] == [b"entries-read", 2, b"lag", 1]
-        assert b"idmp-maxsize" not in client.call("XINFO", "STREAM", "s")
-        for line, error in [
-            ("XNACK s g FAIL IDS 1 1", "feature level 5"),
-            ("XCFGSET s IDMP-MAXSIZE 1", "feature level 5"),
-            ("XIDMPRECORD s p i 1", "feature level 5"),
-            ("XADD s IDMPAUTO p * f v", "Invalid stream ID"),
-            ("XREAD STREAMS s +", "Invalid stream ID"),
-            ("XREADGROUP GROUP g c BLOCK 0 CLAIM 0 STREAMS s >", "syntax error"),
-        ]:
-            with pytest.raises(ReplyError, match=error):
-                client.call(*line.split())

@@ -9,6 +9,8 @@ import peers
 import pytest
 from clusters import identity, keys_by_leader
 from harness import HOST, Client, ReplyError, free_port, leader_ports, wait_until
+from programs import program_of_level
+from upgrading import make_old, start_upgraded, stop_all
 
 OFFSET = 20_000
 KEYS = 600
@@ -160,28 +162,34 @@ def test_replicas_names_and_a_dead_master(cluster):
     assert b"s_down" in pairs(other.call("SENTINEL", "MASTERS")[0])[b"flags"]
 
 
-def test_upgraded_and_mapped_nodes_keep_their_ports(cluster):
+@pytest.mark.slow
+def test_upgraded_nodes_keep_their_ports(cluster):
     made = cluster(nodes=2, replicas=2, shards=2, start=False)
     first, second = made.nodes
-    second.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"]
-    made.start().wait_leaders_at_home()
-    with pytest.raises(ReplyError, match="level 5"):
-        first.call("CONFIG", "SET", "cluster-use-member-ports", "yes")
-    second.stop()
-    second.prefix = []
-    second.start()
-    wait_until("the log has advice", lambda: "cluster-use-member-ports yes" in first.log_path.read_text())
+    make_old(made.nodes, program_of_level(4))
+    made.start().wait_healthy()
+    stop_all(made)
+    start_upgraded(made)
+    assert first.call("CONFIG", "GET", "cluster-use-member-ports")[1] == b"no"
     made.wait_leaders_at_home()
     assert listed_ports(first) == {first.port, second.port}
     assert "listening for cluster clients" not in first.log_path.read_text()
     assert all(len({at[1] for at in row[2:]}) == len(row[2:]) for row in first.call("CLUSTER", "SLOTS"))
 
-    def uses_member_ports():
-        return b"cluster_member_ports:1" in first.call("CLUSTER", "INFO")
-
     first.call("CONFIG", "SET", "cluster-use-member-ports", "yes")
-    wait_until("member ports are used", uses_member_ports)
+    wait_until("member ports are used", lambda: uses_member_ports(first))
     assert not listed_ports(first) & {first.port, second.port}
+
+
+def uses_member_ports(node):
+    return b"cluster_member_ports:1" in node.call("CLUSTER", "INFO")
+
+
+def test_mapped_nodes_keep_their_ports(cluster):
+    made = cluster(nodes=2, replicas=2, shards=2)
+    first, second = made.nodes
+    made.wait_leaders_at_home()
+    wait_until("member ports are used", lambda: uses_member_ports(first))
     mapped, member = free_port(), free_port()
     second.call("CONFIG", "SET", "cluster-announce-port", mapped)
     wait_until("main ports are listed", lambda: listed_ports(first) == {first.port, mapped})
