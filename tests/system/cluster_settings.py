@@ -3,7 +3,7 @@
 import binascii
 import itertools
 
-from harness import Client, ReplyError, info, raft_shards
+from harness import Client, info, raft_shards
 
 MIB = 1 << 20
 
@@ -56,10 +56,6 @@ def counts_every_access(client, key):
     return replies(client, key, "SET @ 1", *["GET @"] * 30, "OBJECT FREQ @")[-1] >= 30
 
 
-def refuses_other_slots(client, _):
-    return isinstance(client.pipeline([("SUNION", *range(20))])[0], ReplyError)
-
-
 IDEMPOTENT = ("XADD @ IDMP producer 1 * f v", "XINFO STREAM @")
 # Each setting's value, and a check that fails with the default. A check gets a connection and the key of a shard.
 ENCODINGS = {
@@ -94,7 +90,7 @@ OF_NODES = {
     "cluster-balance": ("off", None),
     "cluster-balance-half-life": (90_000, None),
     "cluster-balance-min-load": (50, None),
-    "cluster-data-scope": ("cluster", None),
+    "cluster-data-scope": ("node", None),
     "cluster-identity": ("standalone", reports("redis_mode", "standalone")),
     "cluster-preferred-endpoint-type": ("unknown-endpoint", None),
     "cluster-routing": ("redirect", None),
@@ -107,7 +103,6 @@ OF_NODES = {
     "commandlog-request-larger-than": (100, mentions("ECHO", f"ECHO {'v' * 200}", "COMMANDLOG GET 3 large-request")),
     "cross-shard-max-bytes": (MIB, None),
     "cross-shard-max-ms": (60_000, None),
-    "cross-shard-transactions": ("no", refuses_other_slots),
     "latency-monitor-threshold": (500, None),
     "latency-tracking": ("no", None),
     "latency-tracking-info-percentiles": ("25 75", None),

@@ -9,7 +9,7 @@ import pytest
 from clusters import leaders
 from harness import Client, Cluster, ReplyError, Server, info, raft_shards, wait_until
 
-SETTINGS = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 30_000}
+SETTINGS = {"cross-shard-max-ms": 30_000}
 SHARDS = 4
 NAMES = itertools.count()
 

@@ -6,7 +6,7 @@ import time
 import pytest
 from harness import Client, ReplyError
 
-SETTINGS = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 20000, "notify-keyspace-events": "EAmn"}
+SETTINGS = {"cross-shard-max-ms": 20000, "notify-keyspace-events": "EAmn"}
 FAR = 4102444800000
 
 # A key is a word that begins with `@`. Each case has keys of its own, and creates those that it names.

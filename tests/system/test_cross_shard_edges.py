@@ -108,9 +108,8 @@ def test_swapdb_takes_effect_on_all_shards_at_once(server, engine, commands):
     assert set(node.start().call("MGET", *KEYS)) == {b"1"}
 
 
-@pytest.mark.parametrize("transactions", ["yes", "no"])
-def test_swapdb_is_atomic_while_some_shards_still_move_keys_between_engines(server, two_engines, transactions):
-    node = server({"config": two_engines, "shards": 4, "cross-shard-transactions": transactions})
+def test_swapdb_is_atomic_while_some_shards_still_move_keys_between_engines(server, two_engines):
+    node = server({"config": two_engines, "shards": 4})
     node.call("MSET", *(part for key in KEYS for part in (key, 1)))
     # These keep one shard moving long after the others have finished.
     for number in range(60):

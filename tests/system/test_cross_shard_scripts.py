@@ -5,8 +5,8 @@ import itertools
 import pytest
 from harness import ReplyError, info, wait_until
 
-ON = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 30_000, "enable-debug-command": "yes"}
-ALONE = {**ON, "shards": 4, "appendfsync": "always"}
+SETTINGS = {"cross-shard-max-ms": 30_000, "enable-debug-command": "yes"}
+ALONE = {**SETTINGS, "shards": 4, "appendfsync": "always"}
 # With four shards each of these keys has its own.
 OWN, OTHER = "a", "b"
 BOTH = "redis.call('incr', KEYS[1]) return redis.call('incr', ARGV[1])"
@@ -190,7 +190,7 @@ def test_a_sort_pattern_into_another_engine_replays_alike(server, tmp_path, sort
 
 
 def test_replicas_skip_the_same_commands(cluster):
-    nodes = cluster(shards=4, settings=ON)
+    nodes = cluster(shards=4, settings=SETTINGS)
     nodes.wait_leaders_at_home()
     for done, node in enumerate(nodes.nodes):
         requests = [["INCR", OWN], ["EVAL", new(BOTH), 1, OWN, OTHER], ["INCR", OWN], ["INCR", OTHER]]

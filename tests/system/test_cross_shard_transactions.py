@@ -7,7 +7,7 @@ import pytest
 from clusters import identity, keys_by_leader, status, wait_for_problem
 from harness import HOST, Disconnected, ReplyError, free_port, info, wait_until
 
-ON = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 30_000, "enable-debug-command": "yes"}
+SETTINGS = {"cross-shard-max-ms": 30_000, "enable-debug-command": "yes"}
 KEYS = [f"key{number}" for number in range(24)]
 
 
@@ -70,7 +70,7 @@ def check_refused(node):
 
 
 def test_a_standalone_server(server):
-    node = server({**ON, "shards": 4, "http-port": free_port()})
+    node = server({**SETTINGS, "shards": 4, "http-port": free_port()})
     check_transactions(node, node)
     check_pipelines(node)
     commits = figure(node, "commits")
@@ -87,12 +87,10 @@ def test_a_standalone_server(server):
     assert node.call("MSET", *[word for key in KEYS for word in (key, "y")]) == "OK"
     assert node.call("DEL", *KEYS) == len(KEYS)
     assert figure(node, "commits") == commits
-    node.call("CONFIG", "SET", "cross-shard-transactions", "no")
-    check_refused(node)
 
 
 def test_a_cluster(cluster):
-    made = cluster(nodes=3, shards=4, settings=ON)
+    made = cluster(nodes=3, shards=4, settings=SETTINGS)
     made.wait_leaders_at_home()
     first, second, _ = made.nodes
     check_transactions(first, second)
@@ -102,7 +100,7 @@ def test_a_cluster(cluster):
 
 
 def test_several_slots_of_one_shard_take_one_log_entry(server):
-    node = server({**ON, "shards": 2, "http-port": free_port()})
+    node = server({**SETTINGS, "shards": 2, "http-port": free_port()})
 
     def entries():
         return sum(int(value) for name, value in metrics(node).items() if name.startswith("shard_entries_total"))
@@ -120,7 +118,7 @@ def test_several_slots_of_one_shard_take_one_log_entry(server):
 
 
 def test_a_cluster_of_one_shard_has_all_keys_at_hand(cluster):
-    (node,) = cluster(nodes=1, shards=1, replicas=1, settings={"cross-shard-transactions": "no"}).nodes
+    (node,) = cluster(nodes=1, shards=1, replicas=1).nodes
     with node.client() as client:
         check_sort(client)
         script = "return redis.call('SORT', KEYS[1], 'BY', 'weight*', 'STORE', 'sorted')"
@@ -133,7 +131,7 @@ def lower_the_time_limit(node):
 
 
 def test_status_names_a_stuck_lock(cluster):
-    cluster = cluster(nodes=3, shards=2, replicas=1, settings=ON)
+    cluster = cluster(nodes=3, shards=2, replicas=1, settings=SETTINGS)
     by_id = {identity(node): node for node in cluster.nodes}
     kept, lost = status(cluster.nodes[0])["shards"]
     survivor, driver = by_id[kept["leader"]], by_id[lost["leader"]]
@@ -151,7 +149,7 @@ def test_status_names_a_stuck_lock(cluster):
 
 @pytest.mark.parametrize("point, value", [("driver-locked", None), ("driver-all-prepared", b"x")])
 def test_a_dead_drivers_locks_do_not_last_for_the_time_limit(cluster, point, value):
-    driver, survivor, _ = cluster(nodes=3, shards=3, settings={**ON, "cross-shard-max-ms": 600000}).nodes
+    driver, survivor, _ = cluster(nodes=3, shards=3, settings={**SETTINGS, "cross-shard-max-ms": 600000}).nodes
     driver.call("DEBUG", "FAIL", point, "KILL")
     with pytest.raises((Disconnected, OSError)):
         driver.call("MSETNX", *[word for key in KEYS for word in (key, "x")])
@@ -160,7 +158,7 @@ def test_a_dead_drivers_locks_do_not_last_for_the_time_limit(cluster, point, val
 
 def test_prepare_and_commit_are_synced_under_any_policy(cluster):
     # With one shard on each node, no entry shares its sync with another.
-    nodes = cluster(nodes=2, shards=2, replicas=1, settings={**ON, "appendfsync": "no"}).nodes
+    nodes = cluster(nodes=2, shards=2, replicas=1, settings={**SETTINGS, "appendfsync": "no"}).nodes
     first, second = keys_by_leader(nodes[0]).values()
 
     def syncs(node):
@@ -180,7 +178,7 @@ def test_prepare_and_commit_are_synced_under_any_policy(cluster):
 
 
 def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
-    cluster = cluster(nodes=3, shards=3, replicas=1, settings=ON)
+    cluster = cluster(nodes=3, shards=3, replicas=1, settings=SETTINGS)
     by_id = {identity(node): node for node in cluster.nodes}
     leaders = [shard["leader"] for shard in status(cluster.nodes[0])["shards"]]
     stuck, shared, lost = map(keys_by_leader(cluster.nodes[0]).get, leaders)
@@ -205,7 +203,7 @@ def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
 
 
 def test_exec_on_one_shard_waits_for_a_prepared_write_to_its_watched_key(cluster):
-    cluster = cluster(nodes=2, shards=2, replicas=1, settings=ON)
+    cluster = cluster(nodes=2, shards=2, replicas=1, settings=SETTINGS)
     by_id = {identity(node): node for node in cluster.nodes}
     leaders = [shard["leader"] for shard in status(cluster.nodes[0])["shards"]]
     watched, lost = map(keys_by_leader(cluster.nodes[0]).get, leaders)

@@ -201,10 +201,8 @@ ACROSS_SLOTS = """RPUSH list 3 1 2 5 4 6; SADD set a b c; SADD set2 b; ZADD zset
 
 
 @pytest.mark.peer
-@pytest.mark.parametrize("transactions", ["yes", "no"])
-def test_a_live_import_takes_writes_across_slots(server, sharded, transactions):
+def test_a_live_import_takes_writes_across_slots(server, sharded):
     source, target = server(SYNC_AT_ONCE, kind="redis8"), sharded[0]
-    wait_until("the setting", lambda: target.call("CONFIG", "SET", "cross-shard-transactions", transactions))
     follow(target, source.port)
     with source.client() as client:
         for command in ACROSS_SLOTS.replace("\n", ";").split(";"):

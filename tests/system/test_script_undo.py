@@ -78,7 +78,6 @@ def test_a_script_across_shards_leaves_no_write(server):
 @pytest.fixture
 def two_engines(tmp_path):
     rules = '[[keyspace]]\nname = "tree"\nprefix = "tree:"\nengine = "btree"\n'
-    rules += '[[keyspace]]\nname = "jobs"\nprefix = "job:"\nengine = "hash"\nmaxmemory = "100kb"\nmaxmemory-policy = "noeviction"\n'
     (config := tmp_path / "keyspaces.toml").write_text(rules)
     return LIMITS | {"config": config}
 
@@ -93,11 +92,11 @@ def test_a_script_across_engines_leaves_no_write(server, two_engines):
         assert state(client) == before, keys
 
 
-@pytest.mark.parametrize(
-    ("command", "words"), [("'set', 'job:new', 1", "OOM"), ("'set', 'tree:x', 1", "engines"), ("'object', 'encoding', 'n'", "replicas")]
-)
-def test_a_refusal_that_redis_lacks_undoes_the_script(server, two_engines, command, words):
-    client = server(two_engines | {"cross-shard-transactions": "no"}).client()
+@pytest.mark.parametrize(("command", "words"), [("'set', 'job:new', 1", "OOM"), ("'object', 'encoding', 'n'", "replicas")])
+def test_a_refusal_that_redis_lacks_undoes_the_script(server, tmp_path, command, words):
+    rule = '[[keyspace]]\nname = "jobs"\nprefix = "job:"\nengine = "hash"\nmaxmemory = "100kb"\nmaxmemory-policy = "noeviction"\n'
+    (config := tmp_path / "keyspaces.toml").write_text(rule)
+    client = server(LIMITS | {"config": config}).client()
     client.call("SET", "job:large", "x" * 200_000)
     wait_until("the keyspace is full", lambda: "OOM" in str(client.pipeline([("SET", "job:probe", 1)])[0]))
     assert_fails(client.pipeline([("EVAL", f"redis.call('incr', KEYS[1]) redis.call({command})", 1, "n")])[0], words)

@@ -11,7 +11,7 @@ from network import Network, check_spread, make
 from ownership import Owners
 
 # For every server of these tests.
-SETTINGS = {"cross-shard-transactions": "yes", "enable-debug-command": "yes"}
+SETTINGS = {"enable-debug-command": "yes"}
 SHARDS = 4
 UNLOCKED_WITHIN_S = 20.0
 
