@@ -93,6 +93,19 @@ def kvorum_binary() -> str:
     return str(path)
 
 
+def debug_binary() -> Path:
+    """The unoptimised server that `scripts/cargo-tests` builds. Only it has debug assertions, which DEBUG PLANT needs."""
+    return target_dir() / "tests" / "release" / "kvorum"
+
+
+def use_debug_build() -> None:
+    """Builds `debug_binary` and makes it the program under test, unless `$KVORUM_BIN` names one."""
+    if "KVORUM_BIN" not in os.environ:
+        with alone("build-tests"):
+            subprocess.run(["scripts/cargo-tests", "build", "--release", "--locked", "--bin", "kvorum"], cwd=ROOT, check=True)
+        os.environ["KVORUM_BIN"] = str(debug_binary())
+
+
 # Below the ports that the kernel gives to outgoing connections: one of those could take the port of a server
 # that is not up yet, or that was killed and comes back. The same holds for a node's default bus and member ports, which are
 # 10,000 and 20,000 higher. Left out are the ports of `make run` and `make run-cluster`, and those that browsers refuse.

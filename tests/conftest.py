@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from cases import SEED
-from harness import alone
+from harness import alone, debug_binary
 from programs import run_program
 from progress import Progress
 from scheduling import Controller, Worker, read_times, write_times
@@ -142,7 +142,7 @@ def summary(request):
 
 @pytest.fixture
 def rust_tests():
-    """Builds the Rust tests and the differential client, once for each run. Returns the test binaries by name."""
+    """Builds the Rust tests, the differential client and the debug build, once for each run. Returns the test binaries by name."""
     listing = Path(os.environ["KVORUM_RUST_TESTS"])
     begun = listing.with_suffix(".begun")
     with alone("build-tests"):
@@ -153,3 +153,9 @@ def rust_tests():
         pytest.fail("the Rust tests did not compile", pytrace=False)
     messages = map(json.loads, listing.read_text().splitlines())
     return {it["target"]["name"]: it["executable"] for it in messages if it.get("profile", {}).get("test")}
+
+
+@pytest.fixture
+def debug_build(rust_tests, monkeypatch):
+    """Gives the test's servers and programs the build that has DEBUG PLANT. It is several times slower."""
+    monkeypatch.setenv("KVORUM_BIN", str(debug_binary()))

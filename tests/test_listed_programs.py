@@ -85,7 +85,6 @@ PROGRAMS = [
     entry("tests/connections/turns"),
     *(entry(f"tests/crash/disk_full --engine {engine}") for engine in ENGINES),
     entry("tests/crash/lost_log"),
-    entry("tests/crash/panics"),
     *(entry(f"tests/crash/run --rounds 3 --variant {name}") for name in elements("tests/crash/run", "VARIANTS")),
     entry("tests/crash/run --rounds 2 --shards 4 --engine hash"),
     entry("tests/eviction/run"),
@@ -121,3 +120,9 @@ PROGRAMS = [
 @pytest.mark.parametrize("command", PROGRAMS)
 def test_program(command):
     run_program(*command)
+
+
+@pytest.mark.heavy
+@pytest.mark.usefixtures("debug_build")
+def test_commands_that_panic():
+    run_program("tests/crash/panics")

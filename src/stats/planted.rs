@@ -1,4 +1,7 @@
 //! Deliberate bugs, enabled by `DEBUG PLANT`, that tests must be able to detect. INFO and `cluster status` list them.
+//!
+//! Only a build with debug assertions has them. In any other, [`PlantedBugs::has`] is constant, and the compiler drops
+//! the code that it guards.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -71,7 +74,7 @@ impl PlantedBugs {
 
     #[inline]
     pub fn has(&self, bug: Bug) -> bool {
-        self.0.load(Relaxed) & (1 << bug as u32) != 0
+        cfg!(debug_assertions) && self.0.load(Relaxed) & (1 << bug as u32) != 0
     }
 
     /// Returns the names of the planted bugs, separated by commas.

@@ -147,6 +147,7 @@ def test_split_commands_show_a_mixture(stage):
 
 
 @pytest.mark.parametrize("defect", [pytest.param(it, marks=RARELY_HIT.get(it, [])) for it in PLANTED])
+@pytest.mark.usefixtures("debug_build")
 def test_planted_defect_is_found(stage, defect):
     cluster, (faults, kinds) = stage("hash", defect), PLANTED[defect]
     with pytest.raises(Violation) as found:

@@ -302,10 +302,7 @@ def convert(node):
     kvorum("cluster", "create", "--nodes", node.address)
 
 
-@pytest.mark.parametrize(
-    ("event", "reason"), [(panic, "panicked"), (roll_back, "restored data directory"), (convert, "became a cluster")]
-)
-def test_a_state_that_the_archived_log_does_not_give_begins_a_new_chain(server, archive, event, reason):
+def check_new_chain(server, archive, event, reason):
     node = server(archive.settings | {"enable-debug-command": "yes", "shards": 2})
     chain = wait_for_chain(node)
     write(node)
@@ -314,3 +311,13 @@ def test_a_state_that_the_archived_log_does_not_give_begins_a_new_chain(server, 
     assert any("gap" in line and reason in line for line in node.log_tail(1000).splitlines())
     write(node)
     archive.check_restore(node)
+
+
+@pytest.mark.parametrize(("event", "reason"), [(roll_back, "restored data directory"), (convert, "became a cluster")])
+def test_a_state_that_the_archived_log_does_not_give_begins_a_new_chain(server, archive, event, reason):
+    check_new_chain(server, archive, event, reason)
+
+
+@pytest.mark.usefixtures("debug_build")
+def test_a_panic_begins_a_new_chain(server, archive):
+    check_new_chain(server, archive, panic, "panicked")

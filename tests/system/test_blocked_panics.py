@@ -9,6 +9,7 @@ PUSH = ("LPUSH", "q", 1)
 
 
 @pytest.mark.parametrize("commands", [[PUSH], [("MULTI",), PUSH, ("SET", "x", 1), ("EXEC",)]], ids=["alone", "transaction"])
+@pytest.mark.usefixtures("debug_build")
 def test_the_write_that_woke_it_is_kept(server, commands):
     node = server({"enable-debug-command": "yes", "appendonly": "yes", "appendfsync": "always"})
     with node.client() as client, node.client() as waiter:

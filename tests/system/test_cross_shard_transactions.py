@@ -156,6 +156,7 @@ def test_a_dead_drivers_locks_do_not_last_for_the_time_limit(cluster, point, val
     assert wait_until("the slots are free", lambda: survivor.call("MGET", *KEYS)) == [value] * len(KEYS)
 
 
+@pytest.mark.usefixtures("debug_build")
 def test_prepare_and_commit_are_synced_under_any_policy(cluster):
     # With one shard on each node, no entry shares its sync with another.
     nodes = cluster(nodes=2, shards=2, replicas=1, settings={**SETTINGS, "appendfsync": "no"}).nodes
@@ -202,6 +203,7 @@ def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
     assert node.call("MGET", free, shared) == [b"4", b"4"]
 
 
+@pytest.mark.usefixtures("debug_build")
 def test_exec_on_one_shard_waits_for_a_prepared_write_to_its_watched_key(cluster):
     cluster = cluster(nodes=2, shards=2, replicas=1, settings=SETTINGS)
     by_id = {identity(node): node for node in cluster.nodes}

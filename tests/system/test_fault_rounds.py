@@ -46,18 +46,21 @@ def test_round_on_six_nodes(fault):
 
 
 @pytest.mark.heavy
+@pytest.mark.usefixtures("debug_build")
 def test_ordinary_round_finds_reads_without_lease():
     """With `--planted`, the program succeeds only if the round fails with lost or wrong data."""
     play_with_lease("isolate", "--planted", "read")
 
 
 @pytest.mark.heavy
+@pytest.mark.usefixtures("debug_build")
 def test_ordinary_round_finds_early_acknowledgements():
     play_with_lease("isolate", "--planted", "acknowledge")
 
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(("fault", "bug"), [("stall", "repeat"), ("long_stall", "no-fence"), ("outage", "resend")])
+@pytest.mark.usefixtures("debug_build")
 def test_stalls_find_repeated_and_late_writes(fault, bug):
     """The search ends with the first round that finds the bug. In one round, an election may hide it."""
     play_with_lease(fault, "--planted", bug, "--rounds", 8)

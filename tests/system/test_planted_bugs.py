@@ -2,7 +2,7 @@
 
 import pytest
 from clusters import status, wait_healthy
-from harness import Client, ReplyError, info, wait_until
+from harness import Client, ReplyError, debug_binary, info, kvorum_binary, wait_until
 
 DEBUG = {"enable-debug-command": "yes"}
 
@@ -12,6 +12,17 @@ def planted(node):
         return info(client, "server")["planted_bugs"]
 
 
+def test_the_release_build_plants_no_bug(server):
+    if kvorum_binary() == str(debug_binary()):
+        pytest.skip("KVORUM_BIN names the debug build")
+    node = server(DEBUG)
+    for bug in (["TAKE-EARLY"], ["READ-WITHOUT-LEASE"], ["PANIC", "key"]):
+        with pytest.raises(ReplyError, match="debug assertions"):
+            node.call("DEBUG", "PLANT", *bug)
+    assert (planted(node), node.call("SET", "key", 1)) == ("", "OK")
+
+
+@pytest.mark.usefixtures("debug_build")
 def test_info_lists_planted_bugs_until_a_restart(server):
     node = server(DEBUG)
     for wrong in (["NO-SUCH-BUG"], ["PANIC"]):
@@ -28,6 +39,7 @@ def test_info_lists_planted_bugs_until_a_restart(server):
     assert planted(node) == ""
 
 
+@pytest.mark.usefixtures("debug_build")
 def test_status_names_the_planted_bugs_of_another_node(cluster):
     asked, faulty, _ = cluster(settings=DEBUG).nodes
     wait_healthy(asked)

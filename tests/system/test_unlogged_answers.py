@@ -47,7 +47,9 @@ def unlogged_requests(a, b):
     return [([command], reply) for command, reply in commands] + [(block, [None, None])]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("setting", "own_policy"), [(None, None), ("follower", None), ("lease", "read-index")])
+@pytest.mark.usefixtures("debug_build")
 def test_only_the_lease_policy_trusts_a_lease(cluster, request, tmp_path, setting, own_policy):
     (config := tmp_path / "two.toml").write_text('[[keyspace]]\nname = "disk"\nprefix = "d:"\nengine = "lsm"\n')
     policy = {"read-policy": setting} if setting else {}

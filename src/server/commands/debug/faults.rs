@@ -65,11 +65,14 @@ pub(super) fn panic(call: &mut Call<'_>) -> Executed {
     panic!("panic requested by DEBUG PANIC");
 }
 
-/// `DEBUG PLANT bug [key]`: injects a bug into this node until it restarts.
+/// `DEBUG PLANT bug [key]`: injects a bug into this node until it restarts. Needs a build with debug assertions.
 ///
 /// A panic tied to a key is recorded in the log entries that this node proposes, so it also happens on every replica
 /// and in every replay.
 pub(super) fn plant(call: &mut Call<'_>) -> Executed {
+    if !cfg!(debug_assertions) {
+        return Err(CommandError::Static("ERR DEBUG PLANT needs a build with debug assertions"));
+    }
     let (bug, key) = (Bug::named(call.args[2]).ok_or(SYNTAX)?, call.args.get(3).copied());
     if key.is_none() && matches!(bug, Bug::Panic | Bug::PanicHalfWay | Bug::PanicExpiry) {
         return Err(SYNTAX);
