@@ -2,7 +2,6 @@
 
 use kvorum::cluster::node::router::{Router, Target, equal_ranges};
 use kvorum::command::{CommandSpec, Flags, Handler, find, table};
-use kvorum::level::Level;
 use kvorum::script::{Habit, Program};
 use kvorum::server::dispatch::pending::PendingBatches;
 use kvorum::server::dispatch::plan::{self, Footprint, Mode, PendingScript, Place, Plan, Reach, ScriptCall};
@@ -20,13 +19,11 @@ fn routers() -> [Router; 3] {
     [Router::empty(), router(1), router(4)]
 }
 
-fn modes([none, one, four]: &[Router; 3]) -> [(&'static str, Mode<'_>); 10] {
+fn modes([none, one, four]: &[Router; 3]) -> [(&'static str, Mode<'_>); 6] {
     let sharded = Mode {
         router: four,
-        level: Level::OF_BUILD,
         is_cluster: true,
         is_redirected: false,
-        allows_transactions: true,
         splits_commands: false,
         is_ordered: true,
         has_several_engines: false,
@@ -37,10 +34,6 @@ fn modes([none, one, four]: &[Router; 3]) -> [(&'static str, Mode<'_>); 10] {
         ("four shards", sharded),
         ("member port", Mode { is_redirected: true, ..sharded }),
         ("relaxed", Mode { splits_commands: true, is_ordered: false, ..sharded }),
-        ("no driver", Mode { allows_transactions: false, ..sharded }),
-        ("level 6", Mode { level: Level(6), ..sharded }),
-        ("level 5", Mode { level: Level(5), ..sharded }),
-        ("level 4", Mode { level: Level(4), ..sharded }),
         ("no cluster", Mode { router: none, ..sharded }),
     ]
 }
@@ -54,7 +47,7 @@ struct Case<'a> {
 impl Case<'_> {
     fn footprint<'a>(&self, args: &'a [&'a [u8]], is_in_block: bool) -> Footprint<'a> {
         let spec = find(args[0]).expect("a command");
-        let spec = if is_in_block && self.mode.drives(Level::SEARCH) { spec.in_transaction() } else { spec };
+        let spec = if is_in_block { spec.in_transaction() } else { spec };
         Footprint {
             spec,
             args,
@@ -62,7 +55,6 @@ impl Case<'_> {
             spans_engines: self.facts.contains("spanned"),
             drops_indexes: self.facts.contains("indexes") && spec.is_flush(),
             lacks_room_for_locks: self.facts.contains("full disk"),
-            may_meet_migration: self.mode.is_cluster,
         }
     }
 

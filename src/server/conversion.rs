@@ -14,7 +14,6 @@ use crate::cluster::node::shard_factory::ShardFactory;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::shared::users::note_included;
 use crate::cluster::start::ClusterNodeOptions;
-use crate::level::Level;
 use crate::server::access::users::default_channels;
 use crate::server::network::ports::listen_to_peers;
 use crate::server::state::Server;
@@ -49,7 +48,6 @@ impl Server {
             "a cluster node must persist its Raft log and votes, but this server has 'appendonly no'; move its data \
              with 'kvorum export' and 'kvorum import'"
         );
-        ensure!(Level::SLOTS.is_in_force(), "conversion to a cluster requires feature level {}", Level::SLOTS);
         let imports_turn = self.import.running.try_lock();
         if imports_turn.is_err() || self.counters.import.is_held() {
             bail!("a live import is in progress or was interrupted; end it with REPLICAOF NO ONE");

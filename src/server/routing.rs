@@ -13,8 +13,6 @@ pub(super) struct RoutingTable {
     router: RwLock<Arc<Router>>,
     /// The epoch of `router`, readable without the lock.
     epoch: AtomicU64,
-    /// Whether the `cross-shard-transactions` setting is on.
-    pub(super) has_transactions: AtomicBool,
     /// Whether the `multi-key-commands` setting is `split`.
     pub(super) splits: AtomicBool,
     /// Whether the `ordered-pipelines` setting is on.
@@ -25,7 +23,6 @@ impl RoutingTable {
     pub(super) fn new(router: Router) -> Self {
         Self {
             epoch: AtomicU64::new(router.epoch()),
-            has_transactions: AtomicBool::new(false),
             is_ordered: AtomicBool::new(false),
             splits: AtomicBool::new(false),
             router: RwLock::new(Arc::new(router)),

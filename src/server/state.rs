@@ -19,7 +19,6 @@ use crate::cluster::node::subscriber::{ClientQuestion, Subscriber};
 use crate::cluster::node::{ClusterNode, OptionalNode};
 use crate::command::{CommandError, CommandSpec, Databases, Flags};
 use crate::datadir::DataDir;
-use crate::level::Level;
 use crate::pubsub::PubSub;
 use crate::raft::SharedLog;
 use crate::server::access::registry::UserRegistry;
@@ -283,8 +282,7 @@ impl Server {
             if self.saves.is_loading.load(Ordering::Relaxed) {
                 return (0, None);
             }
-            let policy = Level::PROGRAMS.is_in_force().then(|| self.settings.eviction_policy());
-            (self.limits.memory_max_bytes.load(Ordering::Relaxed), policy)
+            (self.limits.memory_max_bytes.load(Ordering::Relaxed), Some(self.settings.eviction_policy()))
         });
     }
 

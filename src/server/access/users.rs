@@ -15,7 +15,6 @@ use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
 use crate::datadir::{self, data_directories};
 use crate::disk::text;
-use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};
 use crate::server::Server;
@@ -255,14 +254,6 @@ impl Server {
             users.set_default_password(&self.settings.string(Setting::Requirepass));
             Ok(())
         };
-        if self.acl.shared.get().is_some_and(|shared| shared.is_confirmed())
-            && self.cluster.as_ref().and_then(|node| node.state()).is_some_and(|state| state.level < Level::PROGRAMS)
-        {
-            // Below this feature level, each node has its own password.
-            let _turn = self.acl.changing.lock().await;
-            let mut users = Users::clone(&self.acl.users());
-            return edit(&mut users).and_then(|()| self.store_and_set_users(users));
-        }
         self.change_users(client, ["CONFIG", "SET"], edit).await
     }
 

@@ -11,7 +11,6 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::{ask, ask_all, live_peers};
 use crate::command::{CommandError, ServerCommand};
-use crate::level::Level;
 use crate::ordered::ColdSort;
 use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::join_all;
@@ -73,7 +72,7 @@ pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Exec
 impl Server {
     /// Returns the cluster node if this client sees the whole cluster as one server.
     pub(in crate::server) fn whole_cluster(&self, session: &Session) -> Option<Arc<ClusterNode>> {
-        self.cluster.as_ref().filter(|_| !self.redirects(session) && Level::ALL_CLIENTS.is_in_force()).cloned()
+        self.cluster.as_ref().filter(|_| !self.redirects(session)).cloned()
     }
 
     pub(super) fn presents_as_cluster(&self, session: &Session) -> bool {

@@ -10,12 +10,12 @@ use super::all_nodes::everywhere;
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::{client_kill, client_list, client_tracking, cluster};
 use crate::clock;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::node::pause::ClientPause;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::relay::pauses::{is_cluster_paused, pause_cluster};
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
-use crate::level::Level;
 use crate::limits::CLIENT_LABEL_MAX_BYTES;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::replies::lossy;
@@ -166,17 +166,18 @@ fn pause(call: &mut Call<'_>) -> Executed {
     if timeout_ms > 0 { change_pause(call, Some(ClientPause { until_ms, holds_reads })) } else { call.ok() }
 }
 
-/// Begins or ends a pause on all nodes. A client that follows redirects pauses only this node, as does any client below
-/// `Level::CLUSTER_PAUSE`. The reply waits for the writes in flight, for up to half of the pause, so that a copy of the
-/// data made afterwards has every acknowledged write.
+/// Begins or ends a pause on all nodes. Only this node is paused if the client follows redirects, or if the node has no
+/// metadata yet. The reply waits for the writes in flight, for up to half of the pause, so that a copy of the data made
+/// afterwards has every acknowledged write.
 fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
     let server = Arc::clone(call.server) as Arc<dyn Subscriber>;
-    let is_for_all = !call.server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();
-    let settling =
-        match call.server.cluster.as_ref().filter(|node| is_for_all || (pause.is_none() && is_cluster_paused(node))) {
-            Some(node) => pause_cluster(node, &server, pause),
-            None => server.apply_pause(pause),
-        };
+    let is_for_all = |node: &ClusterNode| {
+        (!call.server.redirects(call.session) && node.state().is_some()) || (pause.is_none() && is_cluster_paused(node))
+    };
+    let settling = match call.server.cluster.as_ref().filter(|node| is_for_all(node)) {
+        Some(node) => pause_cluster(node, &server, pause),
+        None => server.apply_pause(pause),
+    };
     let timeout = pause.map_or(Duration::MAX, |it| Duration::from_millis(it.until_ms.abs_diff(clock::now().0) / 2));
     let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {

@@ -8,7 +8,6 @@ use super::remote_redirect::stand_in;
 use crate::clock;
 use crate::command::CommandError::{self, Static};
 use crate::command::error::SYNTAX;
-use crate::level::Level;
 use crate::limits::{TRACKING_PREFIXES_MAX, TRACKING_SILENCE_MAX};
 use crate::ordered::ColdSort;
 use crate::pubsub::TrackingMode::{self, Broadcast, OptIn, OptOut, Reads};
@@ -27,9 +26,6 @@ pub(super) fn tracking(call: &mut Call<'_>) -> Executed {
     }
     if call.server.router().is_empty() {
         return Err(CANNOT_READ);
-    }
-    if !Level::PROGRAMS.is_in_force() {
-        return Err(Static("ERR CLIENT TRACKING is not available until all nodes of the cluster are upgraded"));
     }
     if !options.prefixes.is_empty() && !modes.contains(&Broadcast) {
         return Err(Static("ERR PREFIX option requires BCAST mode to be enabled"));

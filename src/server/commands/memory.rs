@@ -7,7 +7,6 @@ use super::memory_report::{MemoryReport, human};
 use crate::cluster::node::ask;
 use crate::cluster::node::errors::NO_LEADER;
 use crate::command::CommandSpec;
-use crate::level::Level;
 use crate::resp::Reply;
 use crate::server::monitoring::memory as process_memory;
 use crate::storage::Address;
@@ -51,12 +50,9 @@ fn usage(call: &mut Call<'_>) -> Executed {
         Some(bytes) => reply.integer(i64::try_from(bytes).unwrap_or(i64::MAX)),
         None => reply.null(),
     };
-    let target = router.target(position);
-    // Older nodes may not support the `MemoryUsage` request.
-    let is_known = Level::VALUE_CONDITIONS.is_in_force();
-    let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
+    let (here, at) = (router.target(position).serving(), Address::new(db, key));
     let policy = server.policy_for(call.session, db, [key]).stricter(ReadPolicy::Lease);
-    let trusts_lease = policy != ReadPolicy::ReadIndex || !is_known;
+    let trusts_lease = policy != ReadPolicy::ReadIndex;
     // Do not read directly if the slot or a key in it is locked: the transaction that holds the lock may already have
     // been acknowledged to its client.
     let here = here.filter(|shard| server.cluster.is_none() || (trusts_lease && !shard.locks.is_locked(at.slot)));
@@ -64,7 +60,7 @@ fn usage(call: &mut Call<'_>) -> Executed {
         write(&mut call.reply(), bytes?);
         return DONE;
     }
-    if server.cluster.is_none() || !is_known {
+    if server.cluster.is_none() {
         return Err(CANNOT_READ);
     }
     let (slot, key, samples) = (at.slot, key.to_vec(), samples as u64);

@@ -4,7 +4,6 @@ use super::call::{Call, DONE, Executed};
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::renames::Renames;
-use crate::command::{Group, table};
 use crate::resp::Reply;
 use crate::server::dispatch::renames;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
@@ -40,16 +39,9 @@ pub(super) fn module(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// Returns the names and versions of the Redis modules whose commands are available at the current feature level.
+/// Returns the names and versions of the Redis modules whose commands kvorum implements.
 pub(super) fn modules() -> Vec<(&'static str, i64)> {
-    let is_usable = |id| table::all().any(|spec| spec.group == Group::Extension(id) && spec.level.is_in_force());
-    let search = crate::level::Level::SEARCH.is_in_force().then_some(("search", 80000));
-    EXTENSIONS
-        .iter()
-        .filter(|entry| is_usable(entry.identity.id))
-        .map(|entry| entry.identity.module)
-        .chain(search)
-        .collect()
+    EXTENSIONS.iter().map(|entry| entry.identity.module).chain([("search", 80000)]).collect()
 }
 
 /// Writes the reply of MODULE LIST, which is also part of HELLO's reply.

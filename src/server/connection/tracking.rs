@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::session::Session;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, Waiting, keys_of};
-use crate::level::Level;
 use crate::pubsub::{Tracker, TrackerId, TrackingMode};
 use crate::script::Invocation;
 use crate::server::Server;
@@ -44,7 +43,7 @@ impl Session {
     /// Returns the ID of the tracker for the keys that the next script reads, if they are tracked.
     pub(in crate::server) fn script_tracker(&self) -> Option<u64> {
         let tracker = self.tracker.as_ref()?;
-        (self.tracks_reads(tracker) && Level::SCRIPT_TRACKING.is_in_force()).then_some(tracker.id.0)
+        self.tracks_reads(tracker).then_some(tracker.id.0)
     }
 
     fn tracks_reads(&self, tracker: &Tracker) -> bool {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use crate::cluster::node::merge::{Merge, Part, merge};
 use crate::cluster::node::router::split_by_key;
 use crate::command::{CommandSpec, Flags, Shards, keys_of};
-use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::resp::{Protocol, Reply};
 use crate::shard::locks::Operation;
@@ -23,7 +22,7 @@ pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usiz
         Shards::ByKey { .. } => key_count > 0 && !spec.lacks_a_value(arg_count),
         Shards::One => key_count == 1 && !spec.reaches_undeclared_keys() && !spec.flags.has(Flags::SCRIPT),
         // SWAPDB needs a trial: while keyspaces change, some shards may reject it and others not.
-        Shards::All(_) => spec.is_write() && !spec.is_swap() && Level::LONG_TRANSACTIONS.is_in_force(),
+        Shards::All(_) => spec.is_write() && !spec.is_swap(),
         Shards::InTurn | Shards::AnyOne => false,
     }
 }
@@ -56,8 +55,7 @@ impl Division {
     /// Adds a request whose commands are all [divisible](is_divisible).
     pub(super) fn add(&mut self, request: &Request, shard_of: &impl Fn(Slot) -> ShardId) -> Assembly {
         let commands = Vec::from_iter(request.steps.iter().map(|step| self.add_command(step, shard_of)));
-        let may_serve = |step: &Step| adds_elements(step.spec) && Level::ORDER.is_in_force();
-        let pushes = request.steps.iter().zip(&commands).filter(|(step, _)| may_serve(step));
+        let pushes = request.steps.iter().zip(&commands).filter(|(step, _)| adds_elements(step.spec));
         for (shard, _) in pushes.flat_map(|(_, command)| &command.parts) {
             let operations = self.operations.entry(*shard).or_default();
             if operations.last() != Some(&Operation::EndRequest) {

@@ -14,7 +14,6 @@ use super::stalls::Stall;
 use super::{Job, Watched};
 use crate::clock;
 use crate::command::{Flags, Waiting, keys_of};
-use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::pubsub::TrackerId;
 use crate::resp::error_kind::ErrorKind;
@@ -58,7 +57,7 @@ pub(super) struct Member {
     pub(super) slots: Vec<Slot>,
     /// The locks that the request needs, in ascending order: on its keys if `locks_keys`, else on `slots`.
     pub(super) names: Vec<LockName>,
-    /// The request uses only the keys that it declares, has no watches, and the feature level allows locks on keys.
+    /// The request uses only the keys that it declares, and has no watches.
     pub(super) locks_keys: bool,
     pub(super) bytes: usize,
     /// Each shard can execute its part of the request independently, so no dry run (trial) is needed.
@@ -102,12 +101,12 @@ impl Member {
         let deadline = clock::instant() + LOCK_WAIT_MAX;
         let waits = |step: &Step| step.spec.waits.is_some() && Waiting::of(step.spec, &step.borrowed()).is_some();
         let is_blocked = |request: &Request| !request.is_transaction && waits(&request.steps[0]);
-        let yields = Level::ORDER.is_in_force() && !requests.iter().any(is_blocked);
+        let yields = !requests.iter().any(is_blocked);
         let member_of = |request: Request| {
             let watches = std::mem::take(&mut watches);
             let mut slots: Vec<Slot> = watches.iter().flat_map(|watched| watched.slots.iter().copied()).collect();
             let (mut bytes, mut sources, mut are_divisible, mut has_all_slots) = (0, Vec::new(), true, false);
-            let (mut names, mut locks_keys) = (Vec::new(), watches.is_empty() && Level::KEY_LOCKS.is_in_force());
+            let (mut names, mut locks_keys) = (Vec::new(), watches.is_empty());
             let seed = server.counters.next_read_seed();
             let mut sampled_keys = (Rng::new(seed).below(SAMPLED_ONE_IN) == 0).then(Vec::new);
             for step in &request.steps {
@@ -157,9 +156,9 @@ impl Member {
                 caller: caller.clone(),
                 deadline,
                 seed,
-                migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
+                migrated: server.may_migrate_slots().then(Vec::new),
                 yields,
-                deferrals_left: if Level::ORDER.is_in_force() { DEFERRALS_MAX } else { 0 },
+                deferrals_left: DEFERRALS_MAX,
                 is_slow: false,
                 gathering: None,
                 mailbox: Arc::clone(&mailbox),
@@ -170,7 +169,7 @@ impl Member {
             (member, answered)
         };
         let (mut members, answers): (Vec<Self>, _) = requests.into_iter().map(member_of).unzip();
-        if Level::FAILOVER.is_in_force() && members.iter().all(Self::keeps_to_one_slot) {
+        if members.iter().all(Self::keeps_to_one_slot) {
             members.iter_mut().for_each(|member| member.is_plain = true);
         }
         (members, answers)

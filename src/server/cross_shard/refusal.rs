@@ -36,7 +36,7 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    /// Decodes a shard's refusal. For compatibility with older nodes, the bus carries it as the text of an error reply.
+    /// Decodes a shard's refusal, which the bus carries as the text of an error reply.
     pub(super) fn of_shard(reply: String) -> Self {
         match &reply[..] {
             REPLIES_TOO_LONG => Self::ShardRepliesTooLong,

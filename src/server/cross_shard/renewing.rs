@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::clock;
-use crate::level::Level;
 use crate::shard::locks::TransactionId;
 use crate::types::ShardId;
 
@@ -56,7 +55,7 @@ impl Renewals {
     pub(super) fn take_due(&self, period: Duration) -> Vec<(TransactionId, Scope)> {
         let (now, mut due) = (clock::instant(), Vec::new());
         for (&id, (scope, since)) in self.0.lock().iter_mut() {
-            if now.saturating_duration_since(*since) >= period && Level::LONG_TRANSACTIONS.is_in_force() {
+            if now.saturating_duration_since(*since) >= period {
                 *since = now;
                 due.push((id, scope.clone()));
             }

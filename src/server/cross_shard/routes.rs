@@ -13,7 +13,6 @@ use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::router::Router;
 use crate::cluster::participants::{Participants, Patience};
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX, TRANSACTION_MAX_BYTES};
 use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::join_all;
@@ -91,16 +90,11 @@ impl Routes {
         }
     }
 
-    /// Returns the only shard, if there is just one and the feature level allows transactions across its engines.
-    fn only_shard(&self) -> Option<ShardId> {
-        let is_undivided = self.router.is_undivided() && self.moved.is_empty();
-        (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
-    }
-
     /// Returns a run's time and size limits. With one shard these are the maximums: no request then crosses shards, so
     /// the `cross-shard-max-*` settings do not apply. The memory always bounds the size.
     pub(super) fn limits(&self) -> (Duration, u64) {
-        let (time, bytes) = self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS);
+        let is_undivided = self.router.is_undivided() && self.moved.is_empty();
+        let (time, bytes) = if is_undivided { ONLY_SHARD_LIMITS } else { self.server.cross_shard_limits() };
         (time, bytes.min(*MEMORY_BYTES / MEMORY_DIVISOR))
     }
 

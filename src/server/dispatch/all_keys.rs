@@ -16,7 +16,6 @@ use crate::cluster::node::errors::{NO_LEADER, REPLIES_OVER_LIMIT, STILL_MIGRATIN
 use crate::cluster::node::merge::{Merge, Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Target};
 use crate::command::{Combine, CommandSpec, Shards, find};
-use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::ordered::VecMap;
 use crate::resp::{Reply, ReplyReader};
@@ -34,9 +33,7 @@ const UNLOCKED_READS_MAX: usize = 3;
 
 impl Server {
     pub(in crate::server) fn may_migrate_slots(&self) -> bool {
-        // Ask the replicas too: one can learn the feature level from its log before the node does from the metadata.
         self.cluster.is_some()
-            && (Level::SLOTS.is_in_force() || self.router().shards().any(|shard| shard.knows_migrations()))
     }
 
     /// Runs `part` concurrently for each shard that owns some of the slots in `left`, and returns each scope with its
@@ -176,7 +173,7 @@ impl AllKeys {
         {
             return LateReply { is_error: ReplyReader::new(&bytes).error().is_some(), bytes };
         }
-        if !spec.is_write() && Level::FAILOVER.is_in_force() {
+        if !spec.is_write() {
             return self.validated((spec, combine), args).await;
         }
         self.locked(spec, args, ExecuteOptions { count: spec.is_write(), ..self.options }).await
@@ -251,7 +248,8 @@ impl AllKeys {
         let (mut batch, mailbox, shards) =
             (CommandBatch::default(), self.mailbox.sibling(), self.server.router().len());
         batch.push(spec, self.db, &args);
-        if self.sends_scopes(spec) {
+        // Without migrations, only SCAN covers fewer slots than its shard owns.
+        if self.server.may_migrate_slots() || matches!(spec.shards, Shards::InTurn) {
             batch.limit_to(scope);
         }
         // Concurrent parts get equal shares of the reply budget. Larger parts are retried one at a time.
@@ -275,12 +273,6 @@ impl AllKeys {
         let take = |left: usize| left.checked_sub(replies.len());
         let fits = spec.is_write() || self.bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
-    }
-
-    /// Returns whether each part names the slots that it covers. Without migrations only SCAN needs that, and does it
-    /// only on a standalone server, because older nodes do not support it.
-    pub(super) fn sends_scopes(&self, spec: &CommandSpec) -> bool {
-        self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }
 
     fn error(&self, text: &str) -> Vec<u8> {

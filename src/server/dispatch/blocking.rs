@@ -110,11 +110,7 @@ impl Dispatcher<'_> {
             let wait = async {
                 match blocking.run_at_leader(slot, &mut batch).await {
                     // A shard split has separated the keys.
-                    End::Failed(text)
-                        if ErrorKind::of(&text) == ErrorKind::CrossSlot
-                            && !is_redirected
-                            && blocking.server.has_transactions() =>
-                    {
+                    End::Failed(text) if ErrorKind::of(&text) == ErrorKind::CrossSlot && !is_redirected => {
                         let step = batch.single().expect("the batch has one command");
                         Box::pin(blocking.run_across_slots(BlockingCommand::new(step, waiting))).await
                     }

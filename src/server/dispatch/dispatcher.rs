@@ -17,7 +17,7 @@ use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock::{self, Tick};
 use crate::cluster::node::router::Router;
-use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
+use crate::command::error::{arity_error, unknown_command, unknown_subcommand};
 use crate::command::events::EventFilter;
 use crate::command::{
     CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, find, find_subcommand,
@@ -87,11 +87,25 @@ fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
+/// Returns whether a node without its cluster's metadata must reject a command. It would otherwise answer as if the
+/// cluster had no other nodes, functions or indexes. Reads and writes need no such check: they find no shard.
+#[cold]
+fn needs_metadata(spec: &CommandSpec) -> bool {
+    use ServerCommand::{Backup, Function, Publish, Replicaof, Restoring, Script, Scrub, Search, Spublish, Waitaof};
+    spec.flags.has(Flags::SCRIPT)
+        || matches!(
+            spec.handler,
+            Handler::Server(
+                Backup | Function | Publish | Replicaof | Restoring | Script | Scrub | Search | Spublish | Waitaof
+            )
+        )
+}
+
 /// Returns whether a request can take the fast path: it certainly passes [`Dispatcher::checked`], no command is
 /// renamed, and replies are on.
 #[inline(always)]
-fn is_ordinary(session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> bool {
-    spec.level.is_in_force()
+fn is_ordinary(router: &Router, session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    !router.is_empty()
         && spec.subcommands.is_empty()
         && spec.arity.accepts(args.len())
         && session.authenticated
@@ -188,7 +202,7 @@ impl<'s> Dispatcher<'s> {
         session.reply_start = out.len();
         let spec = renames::find(args[0]);
         let outcome = match spec {
-            Some(spec) if is_ordinary(session, spec, args) => {
+            Some(spec) if is_ordinary(self.router, session, spec, args) => {
                 self.dispatch_checked(&mut Request { session, batches, spec, args, out })
             }
             _ => self.dispatch_any(session, batches, (spec, args), out),
@@ -328,9 +342,7 @@ impl<'s> Dispatcher<'s> {
     fn knows_receivers(&self, request: &Request<'_>) -> bool {
         let node = self.server.cluster.as_ref().filter(|_| request.spec.is_sharded_message());
         !request.batches.has_unsent_messages()
-            && node.is_none_or(|node| {
-                Level::ALL_CLIENTS.is_in_force() && node.count_remote_subscribers(request.args[1]).1.is_none()
-            })
+            && node.is_none_or(|node| node.count_remote_subscribers(request.args[1]).1.is_none())
     }
 
     /// Adds a message to the pending requests. Unless `sends_now`, the message is published after the batches.
@@ -381,7 +393,7 @@ impl<'s> Dispatcher<'s> {
         outcome
     }
 
-    /// Checks the feature level, arity, authentication and subscriber mode. Add new checks to [`is_ordinary`] too.
+    /// Checks for metadata, arity, authentication and subscriber mode. Add new checks to [`is_ordinary`] too.
     #[inline]
     fn checked(
         &self,
@@ -389,9 +401,9 @@ impl<'s> Dispatcher<'s> {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> Result<&'static CommandSpec, CommandError> {
-        if !spec.level.is_in_force() {
-            // A node does not know the feature level until it has its cluster's metadata.
-            return Err(if self.router.is_empty() { NO_CLUSTER } else { unavailable_command(spec) });
+        let lacks_metadata = || self.server.cluster.as_ref().is_some_and(|node| node.state().is_none());
+        if self.router.is_empty() && needs_metadata(spec) && lacks_metadata() {
+            return Err(NO_CLUSTER);
         }
         if !spec.subcommands.is_empty() && args.len() > 1 {
             let Some(subcommand) = find_subcommand(spec, args[1]) else {

@@ -17,8 +17,8 @@ impl Dispatcher<'_> {
     /// Returns `None` if the command, or the EXEC of the open transaction, may proceed.
     pub(super) fn await_flush_mark(&self, request: &mut Request<'_>) -> Option<Outcome> {
         let backups = self.server.backups.get()?;
-        // Without cross-shard transactions, a cluster with several shards rejects SWAPDB.
-        let is_atomic = self.mode(request.session).crosses_shards() && Level::LONG_TRANSACTIONS.is_in_force();
+        // A cluster with several shards rejects the SWAPDB of a redirected client.
+        let is_atomic = self.mode(request.session).crosses_shards();
         let swaps = |spec: &CommandSpec| {
             spec.is_swap() && (is_atomic || self.server.cluster.is_none() || self.router.len() == 1)
         };

@@ -2,7 +2,6 @@
 
 use super::plan::Mode;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, keys_of};
-use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::stats::crossing::{CrossingStats, Requests};
 use crate::types::Slot;
@@ -66,7 +65,7 @@ impl Sample {
         self.requests.all += count;
         if mode.may_transact() {
             self.requests.crossing += if span == Span::Several { count } else { 0 };
-            if mode.is_ordered && mode.level >= Level::ORDER {
+            if mode.is_ordered {
                 self.ordered = self.ordered.and(span);
             }
         }

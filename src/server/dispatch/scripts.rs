@@ -16,7 +16,6 @@ use super::transaction::{Queued, Transaction};
 use crate::cluster::node::router::{Route, Router};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find, find_subcommand, split_keys};
-use crate::level::Level;
 use crate::script::{Habit, Invocation, Kind, Program, ScriptFlags};
 use crate::server::Server;
 use crate::server::connection::session::Session;
@@ -208,11 +207,6 @@ impl Server {
             return Err(NO_REPLICAS);
         }
         let renames = super::renames::of_node();
-        if renames.is_some() && !Level::REDIS_8.is_in_force() {
-            return Err(CommandError::Static(
-                "ERR scripts cannot run with rename-command until all nodes are upgraded",
-            ));
-        }
         let names_are_plain = !renames.is_some_and(|it| it.reuses_names());
         let only_reads = program.only_reads && names_are_plain;
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
@@ -243,12 +237,12 @@ impl Server {
             // With `cluster-routing redirect`, clients expect the rules of Redis Cluster even with one shard.
             may_cross_slots: router.is_undivided() && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
             is_undoable,
-            obeys_keyspace_limits: !has(ScriptFlags::ALLOW_OOM) && Level::INTEGRITY.is_in_force(),
+            obeys_keyspace_limits: !has(ScriptFlags::ALLOW_OOM),
             source: program.source.id,
             function: program.function,
             budget: self.scripts.budget(),
             user: audited.as_deref().or(user.map(|user| user.name())).unwrap_or_default(),
-            rules: user.map_or(b"", |user| user.permissions().rules_at(Level::in_force())),
+            rules: user.map_or(b"", |user| user.permissions().rules()),
             refusal: b"",
             info: observed.info.as_deref(),
             subscriptions: observed.subscriptions.as_deref(),
@@ -355,7 +349,7 @@ impl Server {
                 };
                 match router.route(spec, args) {
                     Route::One(at) => is_there(at),
-                    Route::Split(_) | Route::CrossSlot if self.has_transactions() && !spec.keys.is_empty() => {
+                    Route::Split(_) | Route::CrossSlot if !spec.keys.is_empty() => {
                         plan::positions_of(router, spec, args).into_iter().any(is_there)
                     }
                     _ => false,
@@ -383,6 +377,5 @@ impl Server {
 /// Returns [`Invocation::user`] for a script that may flush: the user's name and client address, for the audit trail.
 #[cold]
 fn audited_caller(session: &Session) -> Vec<u8> {
-    let address = Level::AUDITED_SCRIPTS.is_in_force().then(|| format!(" {}", session.client.peer));
-    [session.user.name(), address.unwrap_or_default().as_bytes()].concat()
+    [session.user.name(), format!(" {}", session.client.peer).as_bytes()].concat()
 }

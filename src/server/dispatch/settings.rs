@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::plan::Mode;
 use crate::cluster::node::router::Router;
-use crate::level::Level;
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::settings::Setting;
@@ -14,25 +13,17 @@ impl Server {
     /// Copies the cross-shard settings into atomics, which requests read without a lock.
     pub(in crate::server) fn apply_cross_shard_settings(&self) {
         let (routing, settings) = (&self.routing, &self.settings);
-        routing.has_transactions.store(settings.bool(Setting::CrossShardTransactions), Relaxed);
         routing.splits.store(settings.word(Setting::MultiKeyCommands) == "split", Relaxed);
         routing.is_ordered.store(settings.bool(Setting::OrderedPipelines), Relaxed);
         self.counters.cross_shard.max_ms.store(settings.unsigned(Setting::CrossShardMaxMs), Relaxed);
     }
 
     #[inline]
-    pub(in crate::server) fn has_transactions(&self) -> bool {
-        self.routing.has_transactions.load(Relaxed) && Level::TRANSACTIONS.is_in_force()
-    }
-
-    #[inline]
     pub(in crate::server) fn mode<'r>(&self, router: &'r Router, session: &Session) -> Mode<'r> {
         Mode {
             router,
-            level: Level::in_force(),
             is_cluster: self.cluster.is_some(),
             is_redirected: self.redirects(session),
-            allows_transactions: self.routing.has_transactions.load(Relaxed),
             splits_commands: self.splits_commands(),
             is_ordered: session.is_ordered.unwrap_or_else(|| self.routing.is_ordered.load(Relaxed)),
             has_several_engines: self.has_several_engines(),

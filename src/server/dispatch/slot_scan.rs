@@ -47,9 +47,8 @@ impl AllKeys {
             Ok(step) => step,
             Err(error) => return LateReply::error(&error.to_string(), protocol),
         };
-        let has_windows = self.sends_scopes(spec);
         let prefix = ScanOptions::after_cursor(&args[2..]).map(|options| options.prefix).unwrap_or_default();
-        let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| !prefix.is_empty() && has_windows);
+        let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| !prefix.is_empty());
         let resumed = key_slot.or(from.filter(|&from| from != Place::before(Slot(0))).map(Place::slot));
         if let Some(slot) = resumed.filter(|&slot| !slots.contains(slot)) {
             // A client that scans node by node began this shard here, before its leader changed. Finish the shard.
@@ -62,7 +61,7 @@ impl AllKeys {
                 Ok(_) => Some(RESTART.to_vec()),
                 Err(bytes) => return LateReply { bytes, is_error: true },
             },
-            None if !(may_use_prefix && has_windows) => None,
+            None if !may_use_prefix => None,
             // Use key order only for all slots or for a single shard. Otherwise a client that scans node by node would
             // miss the rest of any shard whose leader changes during the scan.
             None if slots.is_all() || is_one_shard(&router, &slots) => Some(b"0".to_vec()),
@@ -72,7 +71,7 @@ impl AllKeys {
         let is_spread = key_slot.is_some_and(|slot| slot != slot_of(&prefix)) && slots.is_all();
         let count = if is_spread { count.div_ceil(router.len().max(1)).max(count.min(SHARE_MIN)) } else { count };
         let (mut found, mut walked, mut stop) = (Found::default(), 0, None);
-        let mut width = if common.is_some() || !has_windows { usize::from(SLOT_COUNT) } else { 1 };
+        let mut width = if common.is_some() { usize::from(SLOT_COUNT) } else { 1 };
         let mut next = from.and_then(|from| from.within(&slots));
         while let Some(from) = next.filter(|_| found.count < count) {
             let (window, behind) = window(&router, &slots, from.slot(), width);

@@ -26,7 +26,6 @@ use super::transaction::{Queued, selected};
 use crate::clock;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, ServerCommand, find_subcommand};
-use crate::level::Level;
 use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::resp::Reply;
 use crate::server::connection::session::Session;
@@ -94,8 +93,7 @@ impl Dispatcher<'_> {
             }
             let db = transaction.selected.unwrap_or(request.session.db);
             let spec = if spec.group == Group::Search || spec.is_about_all_keys() {
-                let drives_searches = self.server.has_transactions() && Level::SEARCH.is_in_force();
-                transaction.place_search(spec, db, drives_searches, !request.session.watches.lock().is_empty())
+                transaction.place_search(spec, db, !request.session.watches.lock().is_empty())
             } else {
                 spec
             };

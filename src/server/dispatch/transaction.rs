@@ -11,7 +11,6 @@ use super::plan::Place;
 use crate::cluster::node::ask;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Flags, Group, Handler, ServerCommand, database, find, keys_of};
-use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::runtime::spawn_on;
 use crate::script::{Kind, Source};
@@ -76,15 +75,13 @@ impl Transaction {
         self.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT))
     }
 
-    /// Decides whether an `FT.*` read runs inside the block or after it, and returns the spec to queue. `may_join` is
-    /// whether the driver can run searches. Also updates `changes_indexes` and `has_searched`, and so is called for
-    /// commands on all keys too: a flush changes indexes.
+    /// Decides whether an `FT.*` read runs inside the block or after it, and returns the spec to queue. Also updates
+    /// `changes_indexes` and `has_searched`, and so is called for commands on all keys too: a flush changes indexes.
     #[cold]
     pub(super) fn place_search(
         &mut self,
         spec: &'static CommandSpec,
         db: Db,
-        may_join: bool,
         has_watches: bool,
     ) -> &'static CommandSpec {
         if spec.group != Group::Search {
@@ -99,7 +96,7 @@ impl Transaction {
             self.has_searched |= follows_block && spec.drops_index();
         } else if spec.lists_indexes() {
             return spec;
-        } else if may_join && !self.changes_indexes {
+        } else if !self.changes_indexes {
             return spec.in_transaction();
         } else {
             self.has_searched = true;
@@ -132,7 +129,7 @@ impl Transaction {
     /// that key, so their order does not matter.
     pub(super) fn include_memory_usage(&mut self, may_have_any_key: bool) {
         let is_memory = |queued: &Queued| matches!(queued.spec.handler, Handler::Server(ServerCommand::Memory));
-        if !self.commands.iter().any(is_memory) || !Level::REDIS_8.is_in_force() {
+        if !self.commands.iter().any(is_memory) {
             return;
         }
         let first_slot = |queued: &Queued| {

@@ -2,7 +2,6 @@
 
 use super::sink::refused;
 use super::source::Fault;
-use crate::level::Level;
 use crate::resp::client::Value;
 use crate::search::{Catalog, Definition, RECORDS, SearchError, command_from_info, quoted};
 use crate::server::Server;
@@ -107,9 +106,6 @@ pub(in crate::server) async fn apply(server: &Server, args: &[&[u8]]) -> Result<
     let is_done = || server.catalog().plan(&command, 0).is_err_and(|error| is_superseded(&error));
     if is_done() {
         return Ok(());
-    }
-    if !Level::SEARCH.is_in_force() {
-        return Err(SearchError::Unsupported("below feature level 6, search".to_owned()));
     }
     // Another master's stream may have made the same change meanwhile.
     server.change_indexes(&command, &|_| Ok(())).await.or_else(|error| if is_done() { Ok(()) } else { Err(error) })

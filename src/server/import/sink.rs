@@ -14,7 +14,6 @@ use super::source::{Chunk, Fault};
 use super::status::Phase;
 use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::node::router::{Args, Route, Router, Target};
-use crate::command::error::unavailable_command;
 use crate::command::{CommandSpec, Handler, find};
 use crate::level::Level;
 use crate::resp::error_kind::ErrorKind;
@@ -60,8 +59,7 @@ pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
 
 /// Returns whether a write must run as a cross-shard transaction: it may span slots, and cannot be split by key.
 fn needs_driver(router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> bool {
-    let swaps = spec.is_swap() && Level::LONG_TRANSACTIONS.is_in_force();
-    !router.is_undivided() && (swaps || spec.is_sort() || matches!(router.route(spec, args), Route::CrossSlot))
+    !router.is_undivided() && (spec.is_swap() || spec.is_sort() || matches!(router.route(spec, args), Route::CrossSlot))
 }
 
 /// Routes a write, and appends it to the `Part` of each shard that it touches.
@@ -109,9 +107,6 @@ impl<'s> Sink<'s> {
                 server.lose_write(refused(&args, "kvorum does not support this write command"))?;
                 continue;
             };
-            if !spec.level.is_in_force() {
-                return Err(refused(&args, &unavailable_command(spec).to_string()));
-            }
             if let Some(why) = refusal(spec, &args) {
                 server.lose_write(refused(&args, &why))?;
                 continue;
@@ -159,9 +154,6 @@ impl<'s> Sink<'s> {
 
     /// Executes a write as a cross-shard transaction.
     async fn transact(&self, (spec, db, args): Write<'_>) -> Result<(), Fault> {
-        if !Level::TRANSACTIONS.is_in_force() {
-            return Err(refused(&args, "its keys are in different slots; upgrade all nodes first"));
-        }
         let mut batch = CommandBatch::default();
         batch.push_write(spec, db, &args);
         for _ in 0..ATTEMPTS_MAX {

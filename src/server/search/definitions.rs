@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::clock;
 use crate::cluster::metadata::Metadata;
 use crate::command::{CommandError, CommandSpec, Replacement};
-use crate::level::Level;
 use crate::search::{Catalog, Definition, RECORDS, Result, SearchError};
 use crate::server::Server;
 use crate::shard;
@@ -68,11 +67,6 @@ impl Server {
         let id = Definition::new_id(clock::now(), clock::entropy());
         let plan = || {
             let (changes, concerned) = self.catalog().plan(command, id)?;
-            if let Some(option) =
-                concerned.iter().find_map(|it| it.option_of_level_7()).filter(|_| !Level::LARGE_INDEXES.is_in_force())
-            {
-                return super::rounds::needs_level(option);
-            }
             concerned.iter().try_for_each(|index| allows(index)).map(|()| changes)
         };
         Ok(self.change_metadata(|_| plan().map_err(|error| CommandError::Text(error.to_string()))).await?)

@@ -49,10 +49,7 @@ impl FanOut<'_> {
     /// Runs the task on all shards. No transaction is partly visible, unless reads are stale or commands are split.
     pub(super) async fn consistently(&self, task: Task) -> Result<Vec<Output>> {
         let (task, server) = (Arc::new(task), self.server);
-        let checks = self.uncommitted.is_none()
-            && server.has_transactions()
-            && !server.splits_commands()
-            && self.policy != ReadPolicy::Stale;
+        let checks = self.uncommitted.is_none() && !server.splits_commands() && self.policy != ReadPolicy::Stale;
         // Unlocked rounds resume if the locks are not to be had, because a long script may hold one of the slots.
         let mut has_locked = false;
         while !has_locked || clock::instant() < self.deadline {

@@ -8,7 +8,6 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::ask_within;
 use crate::codec::{self, Decode, Encode};
-use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::ordered::ColdSort;
 use crate::server::Server;
@@ -33,7 +32,7 @@ pub(super) enum Message {
     Part(Arc<Question>, bool),
     /// The response is the reply for the client, or an error.
     Cursor(CursorRequest),
-    /// For any replica, which responds only if it has built the index. Requires feature level 7.
+    /// For any replica, which responds only if it has built the index.
     IfBuilt(Arc<Question>),
 }
 
@@ -84,7 +83,7 @@ pub(super) async fn answer_here(
     policy: ReadPolicy,
 ) -> Answer {
     define(shard, &server.catalog()).await;
-    if let Some(node) = server.cluster.as_ref().filter(|_| Level::LARGE_INDEXES.is_in_force())
+    if let Some(node) = server.cluster.as_ref()
         && !shard.search.is_built(question.index.0)
         && let Some(answer) = Box::pin(ask_built_replica(node, shard, question)).await
     {

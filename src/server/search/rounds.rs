@@ -7,7 +7,7 @@ use super::fan_out::FanOut;
 use crate::clock;
 use crate::level::Level;
 use crate::runtime::block_in_place;
-use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, SearchError, invalid};
+use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, SearchError};
 use crate::shard::search::{Output, Task};
 
 /// Above this many rows, merging and writing the reply run in `block_in_place`, so that other tasks are not delayed.
@@ -20,13 +20,6 @@ const LOAD_ATTEMPTS_MAX: usize = 3;
 
 pub(super) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     if is_long { block_in_place(work) } else { work() }
-}
-
-pub(super) fn needs_level<T>(what: &str) -> Result<T> {
-    invalid(format!(
-        "{what} needs feature level {}, which is not active yet; upgrade all nodes first, and remove any max-feature-level",
-        Level::LARGE_INDEXES
-    ))
 }
 
 /// Maps an exceeded time or memory limit to `None`, so that the cursor streams its rows instead. Invalid input has the
@@ -60,18 +53,10 @@ pub(super) struct Stream {
 
 impl Rounds {
     pub(super) fn parse(index: &Definition, command: Vec<Vec<u8>>) -> Result<Self> {
-        let (args, level) = (Vec::from_iter(command.iter().map(Vec::as_slice)), Level::in_force());
+        let args = Vec::from_iter(command.iter().map(Vec::as_slice));
         let is_long = args.iter().map(|it| it.len()).sum::<usize>() > QUICK_BYTES_MAX;
-        let request = aside(is_long, || Request::parse(index, &args, level))?;
-        if let Some(option) = request.option_of_level_7().filter(|_| level < Level::LARGE_INDEXES) {
-            return needs_level(option);
-        }
-        Ok(Self { command, request, scale: Scale::default(), level })
-    }
-
-    /// Returns whether shards accept requests for a `Portion`. At feature level 6 they only return their whole result.
-    fn has_portions(&self) -> bool {
-        self.level >= Level::LARGE_INDEXES
+        let request = aside(is_long, || Request::parse(index, &args))?;
+        Ok(Self { command, request, scale: Scale::default(), level: Level::in_force() })
     }
 
     /// Returns all rows or, for a streaming cursor, the first rows and the stream. `room` returns the bytes available
@@ -83,15 +68,12 @@ impl Rounds {
     ) -> Result<(Results, Option<Stream>)> {
         self.measure(fan_out).await?;
         // Do not stream inside a transaction: its writes and locks are gone by the time the cursor is read.
-        if let Some(wanted) =
-            self.request.streamed_range().filter(|_| self.has_portions() && fan_out.uncommitted.is_none())
-        {
+        if let Some(wanted) = self.request.streamed_range().filter(|_| fan_out.uncommitted.is_none()) {
             return self.open_cursor(fan_out, wanted, room).await;
         }
         let results = if self.request.hybrid.is_some() {
             self.hybrid(fan_out).await
-        } else if self.has_portions()
-            && self.request.has_deep_page()
+        } else if self.request.has_deep_page()
             && let Some(page) = self.deep_page(fan_out).await?
         {
             Ok(page)
@@ -142,14 +124,12 @@ impl Rounds {
         room: &(dyn Fn() -> usize + Sync),
     ) -> Result<(Results, Option<Stream>)> {
         let (timeout, mut counted) = (fan_out.deadline.saturating_duration_since(clock::instant()), None);
-        if self.level >= Level::EXACT_ROWS {
-            if let Some(snapshot) = within_limits(self.snapshot(fan_out, room).await)?.flatten() {
-                return Ok((snapshot, None));
-            }
-            if self.request.has_filter() && clock::instant() < fan_out.deadline {
-                let answers = within_limits(self.ask(fan_out, Portion::Count).await)?;
-                counted = answers.map(|(parts, _)| parts.iter().map(|part| part.total).sum());
-            }
+        if let Some(snapshot) = within_limits(self.snapshot(fan_out, room).await)?.flatten() {
+            return Ok((snapshot, None));
+        }
+        if self.request.has_filter() && clock::instant() < fan_out.deadline {
+            let answers = within_limits(self.ask(fan_out, Portion::Count).await)?;
+            counted = answers.map(|(parts, _)| parts.iter().map(|part| part.total).sum());
         }
         let mut stream = Stream { rounds: self, next_key: Some(Vec::new()), wanted, counted };
         Ok((stream.advance(&FanOut { deadline: clock::instant() + timeout, ..*fan_out }).await?, Some(stream)))
@@ -201,14 +181,7 @@ impl Rounds {
 
     /// Asks all shards for a `Portion`. Returns their partial results, and the smallest key that any of them left out.
     async fn ask(&self, fan_out: &FanOut<'_>, portion: Portion) -> Result<(Vec<Part>, Option<Vec<u8>>)> {
-        let (command, scale) = (self.command.clone(), self.scale.clone());
-        let task = if self.level >= Level::EXACT_ROWS {
-            Task::RunAtLevel(command, scale, portion, self.level.0)
-        } else if self.has_portions() {
-            Task::RunPortion(command, scale, portion)
-        } else {
-            Task::Run(command, scale.statistics)
-        };
+        let task = Task::RunAtLevel(self.command.clone(), self.scale.clone(), portion, self.level.0);
         let outputs = fan_out.consistently(task).await?.into_iter().filter_map(|output| match output {
             Output::Part(part) => Some((part, None)),
             Output::Stretch(part, next_key) => Some((part, Some(next_key))),

@@ -25,14 +25,14 @@ impl Hold {
 }
 
 impl Server {
-    /// Locks all slots of the shards, and waits until `replicas` have applied the locks. Returns `None` on failure. Takes
-    /// no locks for a single shard, or without transactions across shards.
+    /// Locks all slots of the shards, and waits until `replicas` have applied the locks. Returns `None` on failure.
+    /// Takes no locks for a single shard.
     pub(in crate::server) async fn hold_shards(
         self: &Arc<Self>,
         ids: &[ShardId],
         replicas: &[Arc<Shard>],
     ) -> Option<Hold> {
-        if ids.len() < 2 || !self.has_transactions() {
+        if ids.len() < 2 {
             return Some(Hold(None));
         }
         let routes = Routes::new(self);

@@ -23,7 +23,6 @@ use crate::types::number::parse_u64;
 use crate::types::rng::Rng;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-const FLUSH_STEP_KEYS: usize = 1024;
 const RANDOM_STEP_KEYS: usize = 32;
 
 fn position_of(place: Place) -> Position {
@@ -46,10 +45,6 @@ fn write_keys(keys: &[Vec<u8>], reply: &mut Reply<'_>) {
 impl TrialExecutor {
     pub(super) async fn run_on_all_keys(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let ((spec, db, args), protocol) = (command, self.client.protocol());
-        if (spec.is_key_range() || spec.is_swap()) && !Level::ENGINE_TRANSACTIONS.is_in_force() {
-            let text = format!("ERR {} is not allowed in a script or a transaction across shards", spec.name);
-            return Ok(encoded(protocol, |reply| reply.error(&text)));
-        }
         if spec.is_swap() && self.declared.is_some() {
             return Ok(encoded(protocol, |reply| reply.error("ERR SWAPDB is not allowed in cluster mode")));
         }
@@ -84,12 +79,6 @@ impl TrialExecutor {
             "KEYCOUNT" => self.merged(command, Merge::Sum).await,
             "KEYRANGE" => self.merged(command, Merge::range(args)).await,
             name => match Replacement::of(command, self.shared.databases) {
-                Some(Replacement::Flush(numbers)) if !Level::LONG_TRANSACTIONS.is_in_force() => {
-                    for number in numbers {
-                        self.flush(Db(number)).await?;
-                    }
-                    Ok(without_keys)
-                }
                 Some(replacement) => self.replace_databases(command, &replacement).await,
                 None if spec.is_swap() => Ok(without_keys),
                 None => Err(failed(format_args!("{name} is not allowed in a script or a transaction across shards"))),
@@ -258,18 +247,5 @@ impl TrialExecutor {
             }
         }
         Ok(None)
-    }
-
-    /// Removes the keys of a database one by one. Used below feature level 6.
-    async fn flush(&mut self, db: Db) -> Result<(), Stop> {
-        let mut next = Some(0);
-        while let Some(from) = next {
-            let (keys, stop) = self.walk(db, from, FLUSH_STEP_KEYS, &[]).await?;
-            for key in keys {
-                self.replace((db, key), None)?;
-            }
-            next = stop;
-        }
-        Ok(())
     }
 }

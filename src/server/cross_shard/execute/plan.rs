@@ -6,7 +6,6 @@ use super::parts::Part;
 use super::{Command, TrialExecutor, is_error};
 use crate::cluster::node::merge::{Merge, merge};
 use crate::command::{Combine, Databases, Handler, MultiKey, Shards, keys_of};
-use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
@@ -163,18 +162,16 @@ impl TrialExecutor {
     /// Returns whether a JSON.MSET can be split by key. It checks every path against the documents as they were before
     /// the command, so no key may be in two parts.
     fn may_set_key_by_key(&self, keys: &[&[u8]]) -> bool {
-        Level::LONG_TRANSACTIONS.is_in_force()
-            && !self.access.hints.copies_documents
-            && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
+        !self.access.hints.copies_documents && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
     }
 
-    /// Plans a command that reads some keys to write others. From feature level 6, it runs unchanged at its shard if
-    /// all its keys share a shard and an engine. Otherwise it runs here, on copies.
+    /// Plans a command that reads some keys to write others. It runs unchanged at its shard if all its keys share a
+    /// shard and an engine. Otherwise it runs here, on copies.
     fn plan_combination(&self, command @ (spec, db, args): Command<'_>, keys: &[&[u8]]) -> Plan {
         let shard_of = |key| self.access.shard_of(slot_of(key));
         let is_together =
             keys.iter().all(|key| shard_of(key) == shard_of(keys[0])) && !self.server.spans_engines(spec, db, args);
-        if is_together && Level::LONG_TRANSACTIONS.is_in_force() {
+        if is_together {
             Plan::Direct(Direct::one(Part::combination(command, self.shared.databases)))
         } else {
             Plan::Whole

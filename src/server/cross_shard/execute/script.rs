@@ -100,7 +100,7 @@ impl TrialExecutor {
             now: self.access.time(),
             micros: FIRST_MICROSECOND + self.scripts_begun,
             seed: self.seeds.next_u64(),
-            level: Level::in_force().max(Level::TRANSACTIONS),
+            level: Level::in_force(),
             shared: self.shared,
             full_keyspaces: &full_keyspaces,
         };

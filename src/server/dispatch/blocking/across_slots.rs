@@ -135,7 +135,7 @@ impl Blocking {
             next = positions.end;
             let probing = positions.clone().map(|position| {
                 let (slot, probe) = (command.slot(position), command.probe(position, is_first));
-                let turn = turn.filter(|_| self.spec.group != Group::Stream || probe.group().is_some());
+                let turn = (self.spec.group != Group::Stream || probe.group().is_some()).then_some(turn);
                 async move { probe_for_reply(&self.server, slot, &probe, turn, self.options.policy).await }
             });
             let findings = join_all(probing).await;

@@ -11,7 +11,6 @@ use crate::cluster::node::leader::{LeaderSearch, Replica};
 use crate::cluster::node::{errors, outage};
 use crate::cluster::relay::awaited;
 use crate::command::Group;
-use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::server::Server;
 use crate::server::replies::CANNOT_SERVE_TEXT;
@@ -27,10 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval is at least this duration multiplied by the node's number of queues, which bounds the probe rate.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
-/// Returns the queue position of a client that arrived at `order`, if the feature level supports positions.
-pub(super) fn queue_position_of(server: &Server, order: u64, claim: Option<u64>) -> Option<QueuePosition> {
+/// Returns the queue position of a client that arrived at `order`.
+pub(super) fn queue_position_of(server: &Server, order: u64, claim: Option<u64>) -> QueuePosition {
     let node = server.cluster.as_ref().map_or(0, |node| node.number.0);
-    Level::ORDER.is_in_force().then_some(QueuePosition { node, order, claim })
+    QueuePosition { node, order, claim }
 }
 
 /// Sends a probe to the leader that owns a slot. The error is the text for a client.
@@ -100,9 +99,9 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (db, args) = (topic.name.0, topic.name.1.clone());
     let mut probe = Probe { db, args, is_first: false, wait_ms: 0 };
     let (claim, competes) = (Some(clock::entropy()), topic.spec.group != Group::Stream || probe.group().is_some());
-    let turn_at = |order| queue_position_of(&server, order, claim).filter(|_| competes);
+    let turn_at = |order| competes.then(|| queue_position_of(&server, order, claim));
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
-        if turn_at(order).is_some() {
+        if competes {
             note_awaited(&server, topic.key);
         }
         // Keep a probe at `OVERDUE` short: a client that arrives during the probe inherits that last position.

@@ -61,7 +61,6 @@ impl Dispatcher<'_> {
             spans_engines: may_write && self.server.spans_engines(spec, db, args),
             drops_indexes: is_wide && self.server.drops_indexes((spec, db, args)),
             lacks_room_for_locks: is_wide && self.router.shards().any(|shard| lacks_room(&shard.space)),
-            may_meet_migration: is_wide && self.server.may_migrate_slots(),
         }
     }
 }

@@ -11,8 +11,7 @@ use crate::clock::Tick;
 use crate::cluster::node::errors::REPLIES_OVER_LIMIT;
 use crate::cluster::node::merge::merge;
 use crate::cluster::node::router::{Router, Split};
-use crate::command::error::CommandResult;
-use crate::command::{CommandOutcome, Replacement, check_swap};
+use crate::command::CommandOutcome;
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, full};
@@ -26,9 +25,6 @@ impl Dispatcher<'_> {
     /// Sends each shard its part. The command as a whole is not atomic.
     pub(super) fn scatter(&mut self, request: &mut Request<'_>, split: &Split<'_>, policy: ReadPolicy) -> Outcome {
         let (spec, db, args) = request.command();
-        if let Err(error) = self.check_swap_on_all_shards(request) {
-            return self.refuse_in_turn(request, &error);
-        }
         self.begin_unlocked(request);
         if spec.is_write() {
             request.batches.push_split(split, spec, db);
@@ -58,16 +54,6 @@ impl Dispatcher<'_> {
             LateReply { is_error: merge(how, &routes, &parts, protocol, &mut bytes), bytes }
         });
         self.timed(request).record_on_completion(args, reading)
-    }
-
-    /// Fails for a SWAPDB that any shard may reject. While keyspaces change, the other shards would execute it.
-    fn check_swap_on_all_shards(&self, request: &Request<'_>) -> CommandResult {
-        let swap = request.spec.is_swap().then(|| Replacement::of(request.command(), self.server.shared().databases));
-        let Some(Some(Replacement::Swap(a, b))) = swap else { return Ok(()) };
-        self.router.shards().try_for_each(|shard| {
-            let (wanted, in_force) = (shard.keyspaces.wanted(), shard.keyspaces.lists());
-            in_force.iter().chain(&wanted).try_for_each(|rules| check_swap(rules, a, b))
-        })
     }
 
     /// Executes a small read atomically, under its shards' read locks. Returns `None` if the driver has to execute it.

@@ -6,12 +6,10 @@ use super::pipelines::Pipeline;
 use super::scripts::Reach;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, keys_of};
-use crate::level::Level;
 use crate::script::Habit;
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot};
 
-const NO_SWAP: CommandError = CommandError::Static("ERR SWAPDB is not allowed in a transaction with several shards");
 const WATCHED_ELSEWHERE: CommandError =
     CommandError::Static("CROSSSLOT the watched keys don't hash to the same slot as the keys of the transaction");
 
@@ -58,12 +56,12 @@ pub fn abort_because(error: &CommandError) -> CommandError {
 /// Returns the error for a read or write that no block can contain in this mode.
 pub fn refusal_in_block(mode: &Mode<'_>, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
     if mode.crosses_shards() {
-        return (spec.is_swap() && mode.level < Level::LONG_TRANSACTIONS).then_some(NO_SWAP);
+        return None;
     }
     match mode.router.route(spec, args) {
         Route::One(_) => None,
         Route::NoShards => Some(CommandError::Static(NO_SHARDS)),
-        _ if spec.is_about_all_keys() && !spec.is_swap() && mode.crosses_own_shards() => None,
+        _ if spec.is_about_all_keys() && !spec.is_swap() => None,
         _ if !spec.keys.is_empty() => Some(CommandError::Static(CROSS_SLOT)),
         _ => Some(CommandError::Text(format!(
             "ERR {} involves all shards and is not allowed in a transaction, which is limited to one shard",
@@ -90,23 +88,16 @@ pub fn block(
     // engines, any script may use more than one of them.
     let has_scripts_across_engines = has_scripts && mode.has_several_engines;
     let position = if mode.crosses_shards() {
-        if mode.level < Level::LONG_TRANSACTIONS && any(|it| it.spec.is_swap()) {
-            return Err(abort_because(&NO_SWAP));
-        }
         let is_wide = any(|it| it.spec.is_about_all_keys() || it.spec.sorts_across_slots(it.args));
         only_shard(mode, commands.clone(), watched).filter(|_| !is_wide && !has_scripts_across_engines)
     } else if mode.router.is_undivided() {
         let is_wide = spans_engines && any(|it| keys_of(it.spec, it.args).is_ok_and(|keys| keys.is_empty()));
-        (!(is_wide && mode.may_transact() && mode.level >= Level::ENGINE_TRANSACTIONS)).then_some(0)
+        (!(is_wide && mode.may_transact())).then_some(0)
     } else {
+        // As in Redis Cluster, a redirected client's keys must share a slot, but a command on all keys is allowed.
         let is_wide = any(|it| it.spec.is_about_all_keys());
-        // Unless the client is redirected, such a command was queued while transactions could still cross shards. In a
-        // cluster, the block goes to the driver if `crosses_own_shards`, and otherwise the shard rejects it.
-        if is_wide && !mode.is_cluster {
-            return Err(CommandError::Static(CROSS_SLOT));
-        }
         let slot = only_slot(commands.clone(), watched)?.filter(|_| !mode.router.is_empty());
-        (!(is_wide && mode.crosses_own_shards())).then(|| slot.map_or(0, |slot| mode.router.position_of(slot)))
+        (!is_wide).then(|| slot.map_or(0, |slot| mode.router.position_of(slot)))
     };
     let place = position.filter(|_| !searches).map_or(Place::Driver, Place::Shard);
     let is_evaluated = place != Place::Driver && (spans_engines || has_scripts_across_engines);
@@ -116,7 +107,7 @@ pub fn block(
     // A message must not be reordered with a command that changes its receivers.
     let keeps_receivers = || queued.iter().all(|it| it.spec.is_message() || it.spec.group != Group::Pubsub);
     let is_mixed = server_commands > 0 || has_other_work;
-    let has_messages = is_mixed && writes && !is_evaluated && mode.level >= Level::ORDER && keeps_receivers();
+    let has_messages = is_mixed && writes && !is_evaluated && keeps_receivers();
     // Messages join a pipelined batch only with one engine and in-order batches. Otherwise a leader could evaluate the
     // block outside the log and not send them, or concurrent batches could send them in any order.
     let batches_messages =

@@ -6,7 +6,6 @@ use super::mode::{Mode, Place, Routed};
 use super::scripts::Reach;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
 use crate::command::{CommandSpec, KeySpec, Waiting, keys_of};
-use crate::level::Level;
 use crate::script::Habit;
 use crate::types::ReadPolicy;
 use crate::types::slot::slot_of;
@@ -23,8 +22,6 @@ pub struct Footprint<'a> {
     pub drops_indexes: bool,
     /// The command is on all keys, and a disk is too full to log the locks for it.
     pub lacks_room_for_locks: bool,
-    /// The command is on all keys, and slots may migrate while it runs.
-    pub may_meet_migration: bool,
 }
 
 pub enum Plan<'a> {
@@ -112,9 +109,8 @@ pub fn command<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolic
 /// Returns whether a command on all keys must be atomic across shards, including any created while it is in flight.
 pub(crate) fn is_atomic_across_shards(mode: &Mode<'_>, spec: &CommandSpec, policy: ReadPolicy) -> bool {
     // A flush covers all shards, even for a redirected client.
-    let is_wanted = spec.is_flush()
-        || (mode.may_transact() && (spec.is_swap() || (spec.lists_all_keys() && policy != ReadPolicy::Stale)));
-    is_wanted && mode.drives(Level::LONG_TRANSACTIONS)
+    spec.is_flush()
+        || (mode.may_transact() && (spec.is_swap() || (spec.lists_all_keys() && policy != ReadPolicy::Stale)))
 }
 
 /// Plans a command on all keys. Returns `None` if it can be sent to each shard unchanged.
@@ -124,11 +120,11 @@ fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) 
     let is_atomic = is_divided && is_atomic_across_shards(mode, spec, policy) && !footprint.lacks_room_for_locks;
     let reads_parts = !spec.is_write() && (mode.is_redirected || !mode.router.is_undivided());
     if !is_atomic {
-        (reads_parts || footprint.may_meet_migration || footprint.drops_indexes)
-            .then_some(Plan::AllKeys(Isolation::PerShard))
+        // In a cluster, slots may migrate while the command runs.
+        (reads_parts || mode.is_cluster || footprint.drops_indexes).then_some(Plan::AllKeys(Isolation::PerShard))
     } else if footprint.drops_indexes {
         Some(Plan::AllKeys(Isolation::Locked))
-    } else if !spec.is_write() && mode.level >= Level::FAILOVER {
+    } else if !spec.is_write() {
         Some(Plan::AllKeys(Isolation::Validated))
     } else {
         Some(Plan::Transaction)

@@ -1,7 +1,6 @@
-//! The shards, port, settings and feature level on which a client's plans depend.
+//! The shards, port and settings on which a client's plans depend.
 
 use crate::cluster::node::router::Router;
-use crate::level::Level;
 use crate::types::Slot;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,12 +20,9 @@ pub struct Routed {
 #[derive(Clone, Copy)]
 pub struct Mode<'r> {
     pub router: &'r Router,
-    pub level: Level,
     pub is_cluster: bool,
     /// The client treats this node as a member of a Redis Cluster.
     pub is_redirected: bool,
-    /// `cross-shard-transactions`
-    pub allows_transactions: bool,
     /// `multi-key-commands split`
     pub splits_commands: bool,
     /// CLIENT ORDERED, or else `ordered-pipelines`.
@@ -35,37 +31,21 @@ pub struct Mode<'r> {
 }
 
 impl Mode<'_> {
-    /// Returns whether the driver is enabled and the feature level is at least `feature`.
-    #[inline]
-    pub fn drives(&self, feature: Level) -> bool {
-        self.allows_transactions && self.level >= feature
-    }
-
     /// Returns whether the driver may execute the client's requests. Even a single shard can hand a request back.
     #[inline]
     pub fn may_transact(&self) -> bool {
-        self.drives(Level::TRANSACTIONS) && !self.is_redirected
+        !self.is_redirected
     }
 
     /// Returns whether there are several shards and a request may use any slots.
     #[inline]
     pub fn crosses_shards(&self) -> bool {
-        self.is_divided() && self.may_transact()
-    }
-
-    /// Returns whether a redirected client's scripts and blocks may use all slots led here, as in Redis Cluster.
-    pub fn crosses_own_shards(&self) -> bool {
-        self.is_cluster && self.is_divided() && self.is_redirected && self.drives(Level::LONG_TRANSACTIONS)
+        !self.router.is_undivided() && !self.router.is_empty() && self.may_transact()
     }
 
     /// Returns whether commands for different shards take effect in the order sent.
     #[inline]
     pub fn keeps_order(&self) -> bool {
-        self.crosses_shards() && self.is_ordered && self.level >= Level::ORDER
-    }
-
-    #[inline]
-    fn is_divided(&self) -> bool {
-        !self.router.is_undivided() && !self.router.is_empty()
+        self.crosses_shards() && self.is_ordered
     }
 }

@@ -1,7 +1,6 @@
 //! Decides how far a script may go beyond its declared keys.
 
 use super::mode::Mode;
-use crate::level::Level;
 use crate::script::{Habit, Program, ScriptFlags};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +29,7 @@ pub struct ScriptCall<'a> {
 
 /// Returns the reach of a call. `habit` reports whether the script's earlier calls stayed within their declared slots.
 pub fn reach(mode: &Mode<'_>, call: &ScriptCall<'_>, habit: impl FnOnce() -> Habit) -> Reach {
-    if call.may_search && mode.drives(Level::SEARCH) && !mode.router.is_empty() {
+    if call.may_search && !mode.router.is_empty() {
         Reach::Indexes
     } else if is_undoable(mode, call) {
         Reach::Undoable(if call.has_keys { habit() } else { Habit::Leaves })
@@ -47,16 +46,14 @@ pub fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
     }
     if mode.router.is_undivided() {
         // The shard has all slots, but a logged script can write to only one engine, and cannot drop search indexes.
-        let may_change_engine = mode.has_several_engines
-            && mode.level >= Level::ENGINE_TRANSACTIONS
-            && !(program.keeps_to_declared_keys && call.names_are_plain);
+        let may_change_engine = mode.has_several_engines && !(program.keeps_to_declared_keys && call.names_are_plain);
         return mode.may_transact() && call.is_logged && (may_change_engine || call.may_drop_indexes);
     }
-    // Redis Cluster limits a script that declares flags to one slot, unless it has `allow-cross-slot-keys`.
+    // As in Redis Cluster, a redirected client's script may use all slots led here. One that declares flags is limited
+    // to one slot, unless it has `allow-cross-slot-keys`.
     let is_limited = has(ScriptFlags::DECLARED) && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) && call.has_keys;
     mode.may_transact()
-        || (mode.crosses_own_shards()
-            && (!is_limited || program.source.usage().names_all_keys)
+        || ((!is_limited || program.source.usage().names_all_keys)
             && !program.keeps_to_declared_keys
             && !(call.is_in_block && mode.has_several_engines))
 }

@@ -30,12 +30,9 @@ pub(super) struct Observed {
 
 impl Observed {
     pub(super) fn of(server: &Arc<Server>, session: &mut Session, program: &Program, request: &[&[u8]]) -> Self {
-        if !Level::REDIS_8.is_in_force() {
-            return Self::default();
-        }
         let (usage, values) = (program.source.usage(), &request[3..]);
         let sections = usage.info_sections(values);
-        let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
+        let counts = usage.may_count_receivers(values);
         let lists = usage.may_call_pubsub(values);
         session.may_have_published |= usage.is_told_to_publish(values);
         let subscriptions = (counts || lists).then(|| {

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::error::OUT_OF_MEMORY;
-use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed, full};
 use crate::server::dispatch::plan::{self, BlockPlan, Place, abort_because};
@@ -21,7 +20,7 @@ impl Dispatcher<'_> {
         let mode = self.mode(request.session);
         if let Some(transaction) = &mut request.session.transaction {
             transaction.include_memory_usage(mode.crosses_shards() || mode.router.is_undivided());
-            if mode.is_cluster && mode.level >= Level::FAILOVER {
+            if mode.is_cluster {
                 transaction.log_read_only_scripts();
             }
             if request.session.client.watched_keys.load(Relaxed) == 0 {

@@ -27,11 +27,6 @@ pub enum ImageError {
     Incomplete(u32),
     #[error("cannot fetch shard {0} from another node: {1}")]
     Unavailable(u32, String),
-    /// Shards would have to be fetched from other nodes, which the feature level does not allow.
-    #[error(
-        "this node does not have a complete replica of every shard; below feature level 6, use a node that does, the member ports, or `kvorum import URL`"
-    )]
-    NeedsLevel,
     #[error("a restore or a live import has loaded only some keys")]
     HalfLoaded,
     #[error("some slots are migrating between shards")]

@@ -17,7 +17,6 @@ use crate::cluster::relay::clients::{TIMEOUT, ask_within};
 use crate::codec::{self, Decode};
 use crate::datadir::random_id;
 use crate::disk::Reserve;
-use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::ordered::VecMap;
 use crate::server::Server;
@@ -41,9 +40,6 @@ impl Source {
     /// Finds nodes with complete replicas of the `targets`, preferably their leaders.
     pub(super) async fn find(server: &Server, targets: &[&Target]) -> Result<Vec<Arc<Self>>, ImageError> {
         let Some(node) = server.cluster.as_ref().filter(|_| !targets.is_empty()) else { return Ok(Vec::new()) };
-        if !Level::CLUSTER_SCOPE.is_in_force() {
-            return Err(ImageError::NeedsLevel);
-        }
         let mut by_peer = VecMap::<NodeId, Vec<&Target>>::new();
         for target in targets {
             let unknown = || ImageError::Unavailable(target.id().0, "its leader is unknown".to_owned());
