@@ -59,11 +59,7 @@ pub(crate) use schema::describe::{Summary, command_from_info};
 pub fn accepts(create: &[&[u8]], request: &[&[u8]]) -> bool {
     let run = || {
         let index = Index::new(Definition::parse(0, create)?.into());
-        Request::parse(&index.definition, request, crate::level::Level::OF_BUILD)?.statistics(
-            &index,
-            None,
-            &Budget::new(TIME_MAX),
-        )
+        Request::parse(&index.definition, request)?.statistics(&index, None, &Budget::new(TIME_MAX))
     };
     run().is_ok()
 }

@@ -7,7 +7,7 @@ use super::value::{Value, parse_number};
 use crate::types::json;
 
 /// 2^53. From this magnitude on, a double cannot represent every integer.
-pub(super) const LONG_MIN: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
+const LONG_MIN: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 /// Below this, an integer's rounding error as a double fits in the `i32` that an index stores.
 const LONG_END: u128 = 10u128.pow(25);
 
@@ -49,7 +49,7 @@ impl Value {
         self.exact().unwrap_or(self)
     }
 
-    /// Rounds a number to a `Value::Number`, the only numeric variant that nodes below feature level 8 support.
+    /// Rounds a number to a `Value::Number`.
     pub(super) fn rounded(self) -> Self {
         self.double().map_or(self, Self::Number)
     }

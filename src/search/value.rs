@@ -19,9 +19,9 @@ pub(crate) enum Value {
     Number(f64),
     Text(Vec<u8>),
     List(Vec<Value>),
-    /// Since feature level 8: an integer that a double might round.
+    /// An integer that a double might round.
     Long(i128),
-    /// Since feature level 8: a stored double, which is printed at full precision.
+    /// A stored double, which is printed at full precision.
     Precise(f64),
 }
 

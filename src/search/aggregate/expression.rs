@@ -16,22 +16,17 @@ const OPERATORS: [&[&str]; 6] = [&["||"], &["&&"], COMPARISONS, &["+", "-"], &["
 /// Maps a property name to its column index.
 pub(in crate::search) type Resolve<'r> = dyn FnMut(&[u8]) -> Result<usize> + 'r;
 
-/// How an expression treats numbers and missing fields.
+/// How an expression treats missing fields.
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::search) enum Rules {
-    /// For aggregations below feature level 8, where every shard must round to doubles as older nodes do.
-    Doubles,
-    Digits,
-    /// For the FILTER of FT.CREATE. Integers stay exact, as with `Digits`. As in Redis, a comparison with a missing
-    /// field is false, and any other use of one is an error except in `exists`, `&&` and `||`.
+    /// For APPLY and FILTER steps.
+    Aggregation,
+    /// For the FILTER of FT.CREATE. As in Redis, a comparison with a missing field is false, and any other use of one
+    /// is an error except in `exists`, `&&` and `||`.
     IndexFilter,
 }
 
 impl Rules {
-    pub(in crate::search) fn round(self, value: Value) -> Value {
-        if self == Self::Doubles { value.rounded() } else { value }
-    }
-
     fn rejects(self, value: &Value) -> bool {
         self == Self::IndexFilter && matches!(value, Value::Absent)
     }
@@ -171,14 +166,14 @@ impl Node {
                 }
             }
         };
-        budget.spend(1 + value.bytes() / 64).map(|()| rules.round(value))
+        budget.spend(1 + value.bytes() / 64).map(|()| value)
     }
 }
 
 /// A missing value is neither less nor greater than another. Arithmetic on it gives null, except that
 /// `Value::Absent` is an error in an index filter.
 fn apply(operator: &str, left: &Value, right: &Value, rules: Rules) -> Result<Value> {
-    let numbers = || Some((rules.round(left.exact()?), rules.round(right.exact()?)));
+    let numbers = || Some((left.exact()?, right.exact()?));
     let has_number = left.double().or(right.double()).is_some();
     let compare = |holds: fn(Ordering) -> bool| match has_number.then(numbers) {
         _ if rules.rejects(right) => Ok(false.into()),

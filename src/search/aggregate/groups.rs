@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::expression::{Resolve, Rules};
+use super::expression::Resolve;
 use crate::codec::{Decode, Encode};
 use crate::search::arguments::Arguments;
 use crate::search::budget::Budget;
@@ -37,7 +37,6 @@ enum Function {
 pub(in crate::search) struct Reducer {
     function: Function,
     column: usize,
-    rules: Rules,
 }
 
 /// A reducer's partial result for some rows. Sent over the bus.
@@ -47,16 +46,18 @@ pub(crate) enum State {
     Empty,
     /// The count, the sum, and the sum of squared deviations from the mean.
     Moments(f64, f64, f64),
-    Extreme(f64),
+    /// Never sent. It keeps the positions of the later variants, which the encoding depends on.
+    UnusedExtreme,
     Distinct(BTreeSet<Value>),
-    Numbers(Vec<f64>),
+    /// Never sent, like `UnusedExtreme`.
+    UnusedNumbers,
     /// The sort value, the document key and the result value.
     First(Box<(Value, Vec<u8>, Value)>),
     /// A random sample: the values that were assigned the lowest random numbers.
     Sample(BTreeMap<u64, Value>),
-    /// Since level 8: an exact sum, minimum or maximum.
+    /// An exact sum, minimum or maximum.
     Exact(Value),
-    /// Since level 8, instead of `Numbers`: all numbers as doubles, plus the exact values of the long integers.
+    /// All numbers as doubles, plus the exact values of the long integers.
     ExactNumbers(Vec<f64>, Vec<i128>),
 }
 
@@ -82,12 +83,7 @@ fn quantile(share: f64, mut all: Vec<f64>, longs: Vec<i128>) -> Value {
 }
 
 impl Reducer {
-    pub(in crate::search) fn parse(
-        name: &str,
-        args: &mut Arguments<'_>,
-        rules: Rules,
-        resolve: &mut Resolve<'_>,
-    ) -> Result<Self> {
+    pub(in crate::search) fn parse(name: &str, args: &mut Arguments<'_>, resolve: &mut Resolve<'_>) -> Result<Self> {
         let column = if name == "COUNT" { 0 } else { resolve(args.value(name)?)? };
         let function = match name {
             "COUNT" => Function::Count,
@@ -109,7 +105,7 @@ impl Reducer {
             "RANDOM_SAMPLE" => Function::Sample(args.integer(name, 0..=SAMPLE_MAX)?),
             _ => return unsupported(format!("the reducer {name}")),
         };
-        args.end().map(|()| Self { function, column, rules })
+        args.end().map(|()| Self { function, column })
     }
 
     fn state_of(&self, row: &Row) -> State {
@@ -128,15 +124,11 @@ impl Reducer {
                 State::Sample([(keyed_hash(&DRAWS.fetch_add(1, Relaxed).to_le_bytes()), value.clone())].into())
             }
             (_, None) => State::Empty,
-            (Function::Sum | Function::Min | Function::Max, _) if self.rules != Rules::Doubles => {
-                value.exact().map_or(State::Empty, State::Exact)
-            }
-            (Function::Quantile(_), Some(number)) if self.rules != Rules::Doubles => {
+            (Function::Sum | Function::Min | Function::Max, _) => value.exact().map_or(State::Empty, State::Exact),
+            (Function::Quantile(_), Some(number)) => {
                 let longs = if let Some(Value::Long(integer)) = value.exact() { vec![integer] } else { Vec::new() };
                 State::ExactNumbers(vec![number], longs)
             }
-            (Function::Min | Function::Max, Some(number)) => State::Extreme(number),
-            (Function::Quantile(_), Some(number)) => State::Numbers(vec![number]),
             (_, Some(number)) => State::Moments(1.0, number, 0.0),
         }
     }
@@ -148,8 +140,6 @@ impl Reducer {
                 *squares += more_squares + apart * apart * *count * more_count / (*count + more_count);
                 (*count, *sum) = (*count + more_count, *sum + more_sum);
             }
-            (State::Extreme(one), State::Extreme(other), Function::Min) => *one = one.min(other),
-            (State::Extreme(one), State::Extreme(other), _) => *one = one.max(other),
             (State::Exact(one), State::Exact(other), Function::Sum) => *one = one.plus(&other),
             (State::Exact(one), State::Exact(other), function) => {
                 let better = if function == Function::Min { Ordering::Less } else { Ordering::Greater };
@@ -167,9 +157,6 @@ impl Reducer {
                     let bytes = value.bytes();
                     budget.keep(if all.insert(value) { bytes } else { 0 })?;
                 }
-            }
-            (State::Numbers(all), State::Numbers(more), _) => {
-                budget.keep(size_of_val(&more[..])).map(|()| all.extend(more))?
             }
             (State::First(one), State::First(other), Function::First(_, is_descending))
                 if other.0.sort_order(&one.0, is_descending).then(other.1.cmp(&one.1)).is_lt() =>
@@ -192,13 +179,10 @@ impl Reducer {
     fn result(&self, state: State) -> Value {
         Value::Number(match (self.function, state) {
             (Function::Count, State::Moments(count, ..)) => count,
-            (Function::Sum, State::Moments(_, sum, _)) => sum,
             (Function::Average, State::Moments(count, sum, _)) => sum / count,
             (_, State::Moments(count, _, squares)) => (squares / (count - 1.0).max(1.0)).sqrt(),
-            (_, State::Extreme(number)) => number,
             (Function::CountDistinct, State::Distinct(all)) => all.len() as f64,
             (_, State::Distinct(all)) => return Value::List(all.into_iter().collect()),
-            (Function::Quantile(share), State::Numbers(all)) => return quantile(share, all, Vec::new()),
             (Function::Quantile(share), State::ExactNumbers(all, longs)) => return quantile(share, all, longs),
             (Function::Sum, State::Exact(Value::Precise(only))) => only,
             (_, State::Exact(number)) => return number,
@@ -219,10 +203,9 @@ impl State {
         match self {
             Self::Distinct(all) => TREE_NODE_BYTES + all.iter().map(Value::bytes).sum::<usize>(),
             Self::Sample(all) => TREE_NODE_BYTES + all.values().map(Value::bytes).sum::<usize>(),
-            Self::Numbers(all) => size_of_val(&all[..]),
             Self::ExactNumbers(all, longs) => size_of_val(&all[..]) + size_of_val(&longs[..]),
             Self::First(first) => first.0.bytes() + first.1.len() + first.2.bytes(),
-            Self::Empty | Self::Moments(..) | Self::Extreme(_) | Self::Exact(_) => 0,
+            Self::Empty | Self::Moments(..) | Self::Exact(_) | Self::UnusedExtreme | Self::UnusedNumbers => 0,
         }
     }
 }

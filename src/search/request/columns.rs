@@ -22,9 +22,6 @@ pub(super) enum Origin {
     Number(Vec<u8>),
     /// Like `Stored`, for sorting and arithmetic: a JSON number is a number, and only the first match is used.
     Operand(Vec<u8>),
-    /// Like `Operand`, but a long integer stays text. Used for GROUPBY and APPLY at feature level 7, which has no other
-    /// way to preserve its digits.
-    LongAsText(Vec<u8>),
     /// A score of FT.HYBRID, as an index into `Scores`.
     Fused(usize),
     Computed,
@@ -42,11 +39,7 @@ impl Origin {
     }
 
     pub(super) fn path(&self) -> Option<&[u8]> {
-        if let Self::Stored(path) | Self::Number(path) | Self::Operand(path) | Self::LongAsText(path) = self {
-            Some(path)
-        } else {
-            None
-        }
+        if let Self::Stored(path) | Self::Number(path) | Self::Operand(path) = self { Some(path) } else { None }
     }
 }
 

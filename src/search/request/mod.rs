@@ -23,7 +23,6 @@ use super::query::syntax::{Node, Query};
 use super::schema::definition::Definition;
 use super::schema::field::{Flag, Kind, RESULTS_MAX};
 use super::text::{LANGUAGES, Language};
-use crate::level::Level;
 use columns::{Origin, bare, not_loaded};
 use excerpts::Excerpts;
 use hybrid::Hybrid;
@@ -84,9 +83,8 @@ fn check_count(rows: usize, max: usize) -> Result<()> {
 }
 
 impl Request {
-    /// Parses a command, whose name must be in upper case. `level` determines the columns and value types of rows, so
-    /// all shards must use the level of the client's node.
-    pub(crate) fn parse(index: &Definition, command: &[&[u8]], level: Level) -> Result<Self> {
+    /// Parses a command, whose name must be in upper case.
+    pub(crate) fn parse(index: &Definition, command: &[&[u8]]) -> Result<Self> {
         let [name, _, rest @ ..] = command else { return invalid("the query is missing") };
         let (args, is_search) = (&mut Arguments(rest), *name == b"FT.SEARCH");
         let mut hybrid = (*name == b"FT.HYBRID").then(|| Hybrid::parse(index, args)).transpose()?;
@@ -119,7 +117,7 @@ impl Request {
                 _ => return unknown(&word),
             }
         }
-        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline { level, ..Pipeline::default() });
+        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline::default());
         if let Some(hybrid) = &mut hybrid {
             hybrid.forward_parameters(&options.parameters);
             pipeline.add_hybrid_defaults(hybrid, &mut clauses)?;
@@ -133,11 +131,10 @@ impl Request {
             pipeline.columns.add(b"__score", Origin::Score)?;
         }
         if is_search {
-            pipeline = Pipeline { level, ..page.pipeline(index, &query)? };
+            pipeline = page.pipeline(index, &query)?;
         }
         pipeline.add_steps(clauses, index, &options.parameters)?;
-        let (keys, layout, has_arrays) =
-            (page.keys, is_search.then_some(page.layout), options.dialect > 2 && (is_search || pipeline.is_typed()));
+        let (keys, layout, has_arrays) = (page.keys, is_search.then_some(page.layout), options.dialect > 2);
         if index.is_json && !excerpts.is_empty() && (has_arrays || pipeline.loads_all) {
             return invalid(
                 "HIGHLIGHT and SUMMARIZE on a JSON index need RETURN with the fields, and a dialect below 3",
@@ -153,12 +150,6 @@ impl Request {
             (Node::All, None, Scorer::TfIdf | Scorer::TfIdfByLength)
         );
         has_scores && self.scorer != Scorer::DocumentScore && (scores_all || self.query.root.has_scores())
-    }
-
-    /// Returns an option of the request that nodes at feature level 6 cannot parse, if there is one.
-    pub(crate) fn option_of_level_7(&self) -> Option<&str> {
-        let scorer = (self.scorer == Scorer::NormalizedBm25).then_some("BM25STD.NORM");
-        scorer.or((!self.excerpts.is_empty()).then_some("HIGHLIGHT or SUMMARIZE"))
     }
 
     pub(crate) fn needs_top_score(&self) -> bool {

@@ -126,7 +126,7 @@ impl Request {
         let (mut all, mut changed) = (RoaringBitmap::new(), RoaringBitmap::new());
         for (command, keys) in self.hybrid.iter().flat_map(|hybrid| &hybrid.commands).zip(rankings) {
             let command = Vec::from_iter(command.iter().map(Vec::as_slice));
-            let side = Self::parse(&index.definition, &command, self.pipeline.level)?;
+            let side = Self::parse(&index.definition, &command)?;
             let ranked = keys.iter().filter_map(|key| index.find(key)).collect::<RoaringBitmap>() & &index.live;
             let mut matcher = Matcher::new(index, None, side.language, budget);
             changed |= &ranked - &matcher.find(&side.query.root, Some(&ranked))?.documents;

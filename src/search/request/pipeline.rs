@@ -5,7 +5,6 @@ use std::ops::Range;
 
 use super::columns::{Columns, Origin, bare, not_loaded};
 use super::hybrid::{FUSED, Hybrid};
-use crate::level::Level;
 use crate::ordered::VecMap;
 use crate::search::aggregate::expression::{Expression, Rules};
 use crate::search::aggregate::groups::{Grouping, Reducer};
@@ -94,26 +93,14 @@ pub(super) struct Pipeline {
     pub(super) steps: Vec<Step>,
     /// The columns after the last GROUPBY, if there is one.
     pub(super) grouped: Option<Columns>,
-    /// Maps a reply column to the column that steps read instead. The `bool` is true for [`Origin::LongAsText`].
-    pub(super) operands: VecMap<(usize, bool), usize>,
+    /// Maps a reply column to the column that steps read instead.
+    pub(super) operands: VecMap<usize, usize>,
     /// The names listed in all LOAD steps. `*` means all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
-    /// The feature level of the client's node. See [`Request::parse`](super::Request::parse).
-    pub(super) level: Level,
     pub(super) is_hybrid: bool,
 }
 
 impl Pipeline {
-    /// Returns whether steps read typed values from the index and from JSON. At feature level 6, they read the stored
-    /// text, which is converted to a number for a NUMERIC field.
-    pub(super) fn is_typed(&self) -> bool {
-        self.level >= Level::LARGE_INDEXES
-    }
-
-    pub(super) fn rules(&self) -> Rules {
-        if self.level >= Level::EXACT_ROWS { Rules::Digits } else { Rules::Doubles }
-    }
-
     /// Adds the default columns and LIMIT of FT.HYBRID.
     pub(super) fn add_hybrid_defaults(&mut self, hybrid: &Hybrid, clauses: &mut Vec<Clause<'_>>) -> Result<()> {
         self.is_hybrid = true;
@@ -140,7 +127,7 @@ impl Pipeline {
     }
 
     /// Returns the column that steps read for a property. A schema field is loaded implicitly on first use.
-    fn resolve(&mut self, index: &Definition, name: &[u8], is_passed_on: bool) -> Result<usize> {
+    fn resolve(&mut self, index: &Definition, name: &[u8]) -> Result<usize> {
         let name = bare(name);
         if let Some(grouped) = &self.grouped {
             return grouped.find(name).map_or_else(|| not_loaded(name), Ok);
@@ -154,10 +141,7 @@ impl Pipeline {
             }
             kind => kind == Kind::Numeric,
         };
-        let origin = index
-            .field(name)
-            .filter(|it| self.is_typed() && is_indexed(it))
-            .map_or(self.origin(index, name), Origin::Indexed);
+        let origin = index.field(name).filter(is_indexed).map_or(self.origin(index, name), Origin::Indexed);
         let shown = match self.columns.find(name) {
             Some(column) => column,
             None if self.loads_all || origin.path().is_none() || index.field(name).is_some() => {
@@ -167,12 +151,11 @@ impl Pipeline {
         };
         // The reply shows a JSON number as text with all its digits, and in dialect 3 all matches of a path. Steps need
         // a single typed value, so they get a separate, hidden column.
-        let Some(path) = self.columns.0[shown].1.path().filter(|_| self.is_typed() && index.is_json) else {
+        let Some(path) = self.columns.0[shown].1.path().filter(|_| index.is_json) else {
             return Ok(shown);
         };
-        let as_text = is_passed_on && self.rules() == Rules::Doubles;
-        let operand = (None, if as_text { Origin::LongAsText(path.to_vec()) } else { Origin::Operand(path.to_vec()) });
-        Ok(*self.operands.entry((shown, as_text)).or_insert_with(|| {
+        let operand = (None, Origin::Operand(path.to_vec()));
+        Ok(*self.operands.entry(shown).or_insert_with(|| {
             self.columns.0.push(operand);
             self.columns.0.len() - 1
         }))
@@ -193,10 +176,10 @@ impl Pipeline {
         }
         let mut clauses = clauses.into_iter();
         while let Some(clause) = clauses.next() {
-            let mut parse = |text, is_passed_on| {
+            let mut parse = |text| {
                 let mut scanner = Scanner::new(text, parameters);
                 let expression =
-                    Expression::parse(&mut scanner, self.rules(), &mut |name| self.resolve(index, name, is_passed_on));
+                    Expression::parse(&mut scanner, Rules::Aggregation, &mut |name| self.resolve(index, name));
                 text_bytes += scanner.bytes;
                 if text_bytes > TEXT_MAX_BYTES {
                     invalid(format!("expressions are limited to {TEXT_MAX_BYTES} bytes"))
@@ -205,11 +188,11 @@ impl Pipeline {
                 }
             };
             let step = match clause {
-                Clause::Filter(text) => Step::Filter(parse(text, false)?),
+                Clause::Filter(text) => Step::Filter(parse(text)?),
                 Clause::Apply(text, name) => {
-                    let expression = parse(text, true)?;
+                    let expression = parse(text)?;
                     let column = self.grouped.as_mut().unwrap_or(&mut self.columns).add(name, Origin::Computed)?;
-                    self.operands.extend([false, true].map(|as_text| ((column, as_text), column)));
+                    self.operands.insert(column, column);
                     Step::Apply(column, expression)
                 }
                 Clause::Load(_) if self.grouped.is_some() => return invalid("LOAD cannot follow GROUPBY"),
@@ -223,7 +206,7 @@ impl Pipeline {
                 Clause::Group(names, reducers) => self.group(index, &names, reducers)?,
                 Clause::Arrange(names, range) => Step::Arrange(
                     names.map(|names| self.order(index, names)).transpose()?,
-                    range.or(rows_for_limit(clauses.as_slice()).filter(|_| self.is_typed())).unwrap_or(PAGE_DEFAULT),
+                    range.or(rows_for_limit(clauses.as_slice())).unwrap_or(PAGE_DEFAULT),
                 ),
             };
             self.steps.push(step);
@@ -237,7 +220,7 @@ impl Pipeline {
         }
         let mut order = Order::default();
         while let Some(name) = names.next() {
-            order.0.push((self.resolve(index, name, false)?, !names.accept("ASC") && names.accept("DESC")));
+            order.0.push((self.resolve(index, name)?, !names.accept("ASC") && names.accept("DESC")));
         }
         Ok(order)
     }
@@ -248,17 +231,16 @@ impl Pipeline {
         names: &Arguments<'_>,
         reducers: Vec<(String, Arguments<'_>, Vec<u8>)>,
     ) -> Result<Step> {
-        let (mut grouped, rules) = (Columns::default(), self.rules());
+        let mut grouped = Columns::default();
         for (at, name) in names.0.iter().map(|name| bare(name)).chain(reducers.iter().map(|it| &it.2[..])).enumerate() {
             if grouped.add(name, Origin::Computed)? != at {
                 return invalid(format!("Property `{}` specified more than once", quoted(name)));
             }
         }
-        let mut resolve = |name: &[u8]| self.resolve(index, name, true);
+        let mut resolve = |name: &[u8]| self.resolve(index, name);
         let columns = names.0.iter().map(|name| resolve(name)).collect::<Result<_>>()?;
-        let reducers = reducers
-            .into_iter()
-            .map(|(function, mut args, _)| Reducer::parse(&function, &mut args, rules, &mut resolve));
+        let reducers =
+            reducers.into_iter().map(|(function, mut args, _)| Reducer::parse(&function, &mut args, &mut resolve));
         let reducers = reducers.collect::<Result<_>>()?;
         self.grouped = Some(grouped);
         Ok(Step::Group(Grouping { columns, reducers }))

@@ -20,9 +20,9 @@ pub(crate) enum Portion {
     Only(Vec<Vec<u8>>),
     /// The next batch of rows in key order, starting at this key.
     Starting(Vec<u8>),
-    /// Since feature level 8: a single row whose only value is the estimated size of `Whole`, in bytes.
+    /// A single row whose only value is the estimated size of `Whole`, in bytes.
     Size,
-    /// Since feature level 8: no rows, only their number in `Part::total`.
+    /// No rows, only their number in `Part::total`.
     Count,
     /// Since feature level 9: the rows of the keys in each ranking of FT.HYBRID, if they still match its query.
     Ranked([Vec<Vec<u8>>; 2]),

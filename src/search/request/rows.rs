@@ -6,7 +6,6 @@ use super::portion::Part;
 use crate::search::aggregate::steps::{Order, Step};
 use crate::search::content::{Content, Source};
 use crate::search::error::Result;
-use crate::search::number::LONG_MIN;
 use crate::search::query::matching::{Matched, Matcher};
 use crate::search::query::scoring::Scoring;
 use crate::search::schema::field::Kind;
@@ -166,7 +165,7 @@ impl Rows<'_> {
     ) -> Result<Value> {
         let index = self.matcher.index;
         let stored = |path| content.map_or(Ok(Value::Absent), |content| content.value(path, as_array));
-        Ok(self.request.pipeline.rules().round(match origin {
+        Ok(match origin {
             Origin::Key => Value::Text(index.key(document).to_vec()),
             Origin::Score => Value::Number(
                 self.scoring.as_ref().map_or(Ok(index.score(document)), |it| it.score(document))?
@@ -180,12 +179,8 @@ impl Rows<'_> {
             Origin::Stored(path) => stored(path)?,
             Origin::Number(path) => stored(path)?.into_number(),
             Origin::Operand(path) => content.map_or(Ok(Value::Absent), |content| content.operand(path))?,
-            Origin::LongAsText(path) => match content.map_or(Ok(Value::Absent), |content| content.operand(path))? {
-                value if value.double().is_some_and(|it| it.abs() >= LONG_MIN) => stored(path)?,
-                value => value,
-            },
             Origin::Computed | Origin::Fused(_) => Value::Absent,
-        }))
+        })
     }
 
     /// Builds a document's row and charges it to the budget.

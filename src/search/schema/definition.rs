@@ -105,12 +105,6 @@ impl Definition {
         UnixMs((self.id >> ID_RANDOM_BITS).cast_signed())
     }
 
-    /// Returns an option of the definition that nodes at feature level 6 cannot parse, if there is one.
-    pub(crate) fn option_of_level_7(&self) -> Option<&str> {
-        let flag = ["NOOFFSETS", "NOFIELDS", "NOFREQS"].into_iter().find(|it| self.options.contains(*it));
-        flag.or(self.filter.as_ref().map(|_| "FILTER")).or(self.score_field.as_ref().map(|_| "SCORE_FIELD"))
-    }
-
     /// Returns the hash fields that indexing must read.
     pub(crate) fn paths(&self) -> Vec<&[u8]> {
         let others = self.filtered_by().iter().map(|it| &it.0).chain(&self.score_field);
