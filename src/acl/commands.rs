@@ -1,10 +1,9 @@
 //! A selector's `+` and `-` rules. The last rule that matches a command decides.
 
-use super::newer::{OF_LEVEL_6, OF_LEVEL_8, is_always_accepted, is_newer};
+use super::absent;
 use super::rule::{Applied, SYNTAX, join};
 use crate::command::categories::Category;
 use crate::command::{CommandSpec, Subcommand, find, find_subcommand};
-use crate::level::Level;
 
 const UNKNOWN: &str = "Unknown command or category name in ACL";
 
@@ -21,9 +20,8 @@ enum Target {
 
 impl Target {
     fn parse(name: &[u8], allows: bool) -> Result<Self, &'static str> {
-        Self::parse_present(name, allows).or_else(|why| {
-            if is_newer(name) || is_always_accepted(name) { Ok(Self::Absent(name.to_vec())) } else { Err(why) }
-        })
+        Self::parse_present(name, allows)
+            .or_else(|why| if absent::is_accepted(name) { Ok(Self::Absent(name.to_vec())) } else { Err(why) })
     }
 
     fn parse_present(name: &[u8], allows: bool) -> Result<Self, &'static str> {
@@ -42,16 +40,6 @@ impl Target {
             }
             _ => Err(UNKNOWN),
         }
-    }
-
-    /// Returns whether builds that support only `level` reject this name.
-    fn is_newer(&self, level: Level) -> bool {
-        let text = self.text();
-        let is_new_command =
-            matches!(self, Self::Command(spec) | Self::FirstArgument(spec, _) if spec.level >= Level::REDIS_8);
-        (level < Level::REDIS_8 && (is_newer(&text) || (is_new_command && !is_always_accepted(&text))))
-            || (level < Level::ORDER && OF_LEVEL_6.contains(&&text[..]))
-            || (level < Level::TAKE_OVERS && OF_LEVEL_8.contains(&&text[..]))
     }
 
     /// Returns whether this rule makes an earlier one redundant.
@@ -89,14 +77,6 @@ impl CommandRules {
             self.rules.push((allows, target));
         }
         Ok(())
-    }
-
-    pub(super) fn has_newer_names(&self, level: Level) -> bool {
-        self.rules.iter().any(|(_, target)| target.is_newer(level))
-    }
-
-    pub(super) fn remove_newer_names(&mut self) {
-        self.rules.retain(|(_, target)| !target.is_newer(Level::SLOTS));
     }
 
     pub(super) fn allow_all(&self) -> bool {

@@ -10,15 +10,15 @@
 //! # Invariants
 //! - A check depends only on the rules and the request, so all replicas agree on what a script may do.
 //! - **Rules parse back from their canonical text** to the same user or permissions. ACL files, the metadata and the
-//!   log carry that text. `newer` lists the names that older builds cannot parse.
+//!   log carry that text.
 //! - Only the SHA-256 of a password is stored, and [`Permissions`] does not contain even that.
 
+mod absent;
 mod commands;
 mod declared;
 mod denial;
 mod log;
 mod needs;
-mod newer;
 mod permissions;
 mod revoked;
 mod rule;

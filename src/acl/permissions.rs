@@ -6,7 +6,6 @@ use super::rule::{AclError, Applied, Channels, SYNTAX, apply_all, join, words};
 use super::selector::Selector;
 use crate::command::categories::full_name;
 use crate::command::{CommandSpec, Flags, find_subcommand};
-use crate::level::Level;
 use crate::types::Db;
 
 #[derive(Clone)]
@@ -14,8 +13,6 @@ pub struct Permissions {
     /// The first is the root selector, which has the rules that are not in parentheses.
     selectors: Vec<Selector>,
     rules: Vec<u8>,
-    /// `rules` without the names that need feature level 5 or later. `None` if `rules` has no such name.
-    older_rules: Option<Vec<u8>>,
     is_unrestricted: bool,
 }
 
@@ -27,13 +24,8 @@ impl std::fmt::Debug for Permissions {
 
 impl Permissions {
     pub(super) fn new(selectors: Vec<Selector>) -> Self {
-        let older_rules = selectors.iter().any(|selector| selector.commands.has_newer_names(Level::SLOTS)).then(|| {
-            let mut older = selectors.clone();
-            older.iter_mut().for_each(|selector| selector.commands.remove_newer_names());
-            text_of(&older)
-        });
         let (rules, is_unrestricted) = (text_of(&selectors), selectors.iter().any(Selector::is_unrestricted));
-        Self { selectors, rules, older_rules, is_unrestricted }
+        Self { selectors, rules, is_unrestricted }
     }
 
     /// Parses rules, such as those from [`Self::rules`]. Empty rules allow nothing. Password rules are rejected.
@@ -51,16 +43,6 @@ impl Permissions {
     /// Returns the canonical text, which is never empty.
     pub fn rules(&self) -> &[u8] {
         &self.rules
-    }
-
-    /// Returns the canonical text. If `level` is below 5, omits the rules whose names builds of that level reject.
-    pub fn rules_at(&self, level: Level) -> &[u8] {
-        self.older_rules.as_ref().filter(|_| level < Level::REDIS_8).unwrap_or(&self.rules)
-    }
-
-    /// Returns whether nodes that support only `level` can parse [`Self::rules`].
-    pub(super) fn are_readable_at(&self, level: Level) -> bool {
-        !self.selectors.iter().any(|selector| selector.commands.has_newer_names(level))
     }
 
     pub fn selectors(&self) -> &[Selector] {

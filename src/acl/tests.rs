@@ -4,7 +4,6 @@ use proptest::prelude::*;
 
 use super::rule::words;
 use super::*;
-use crate::level::Level;
 use crate::types::Db;
 
 fn denied(permissions: &Permissions, request: &str) -> Option<Reason> {
@@ -56,10 +55,12 @@ fn an_error_in_a_file_does_not_show_a_password() {
 }
 
 #[test]
-fn newer_names_are_kept_from_older_nodes() {
-    let permissions = Permissions::parse(b"+@all -@ARRAY -failover -json.get (+get +client|capa)").unwrap();
-    assert_eq!(permissions.rules_at(Level::REDIS_8), permissions.rules());
-    assert_eq!(permissions.rules_at(Level::SLOTS), b"resetchannels +@all -failover (resetchannels -@all +get)");
+fn rules_may_name_what_only_redis_has() {
+    let rules = "+@all -@array -@bloom -@json -@search -failover -restore-asking -sentinel -ts.add -vadd -xcfgset \
+        -xidmprecord -xnack -client|capa -script|show";
+    let permissions = Permissions::parse(rules.to_ascii_uppercase().as_bytes()).unwrap();
+    assert_eq!(permissions.rules(), format!("resetchannels {rules}").as_bytes());
+    assert!(Permissions::parse(b"+@all -nosuchcommand").is_err());
 }
 
 const RULES: &str = "on|off|nopass|reset|clearselectors|reset(keys|channels|dbs|pass)|all(keys|channels|dbs)|db=[01](,2)?|\

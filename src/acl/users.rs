@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use super::rule::{AclError, Channels, is_one_word, words};
 use super::user::{DEFAULT_USER, User};
-use crate::level::Level;
 
 /// All users. The default user is always among them.
 #[derive(Clone)]
@@ -61,11 +60,6 @@ impl Users {
 
     pub fn text(&self) -> Vec<u8> {
         self.all().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
-    }
-
-    /// Returns whether nodes that support only `level` can parse [`Self::text`].
-    pub fn are_readable_at(&self, level: Level) -> bool {
-        self.all().all(|user| user.permissions().are_readable_at(level))
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {

@@ -198,7 +198,7 @@ fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
 }
 
 /// Fails if swapping two databases would leave keys in other engines than `rules` name.
-pub(crate) fn check_swap(rules: &KeyspaceRules, a: Db, b: Db) -> CommandResult {
+fn check_swap(rules: &KeyspaceRules, a: Db, b: Db) -> CommandResult {
     if placement(rules, a) == placement(rules, b) {
         return Ok(());
     }

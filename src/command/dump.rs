@@ -30,7 +30,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         name: "RESTORE-ASKING",
         since: "3.0.0",
         group: Group::Server,
-        level: Level::REDIS_8,
         summary: "Does what RESTORE does. The MIGRATE of a Redis Cluster node sends it.",
         ..RESTORE
     },

@@ -109,15 +109,6 @@ pub fn unknown_command(args: &[&[u8]]) -> CommandError {
     )))
 }
 
-/// Returns the error for a command whose feature level is not active yet.
-#[cold]
-pub fn unavailable_command(spec: &CommandSpec) -> CommandError {
-    CommandError::Text(format!(
-        "ERR {} needs feature level {}, which is not active yet; upgrade all nodes first, and remove any max-feature-level",
-        spec.name, spec.level
-    ))
-}
-
 pub fn unknown_subcommand(spec: &CommandSpec, name: &[u8]) -> CommandError {
     CommandError::Text(one_line(format!(
         "ERR unknown subcommand '{}'. Try {} HELP.",

@@ -32,7 +32,8 @@
 //! # Compatibility
 //! Replies, error messages and the order of checks follow Redis. Old log entries must replay to the same state, and a
 //! script can store any reply, so a change in behavior needs a new feature level. That is why handlers branch on
-//! `ctx.level` and keep the old behavior.
+//! `ctx.level` and keep the old behavior, with the longer parts in `legacy`. A new command must be listed in
+//! `script/legacy/names.rs`, so that scripts in older entries do not know it.
 
 mod blocking;
 pub mod categories;
@@ -63,6 +64,7 @@ mod hyperloglog;
 mod items;
 mod json;
 mod keys;
+mod legacy;
 mod lists;
 mod look_ups;
 mod multi_pop;
@@ -85,7 +87,7 @@ pub use bloom::filter_chunks;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use databases::Replacement;
-pub(crate) use databases::{check_swap, flushes_whole_databases};
+pub(crate) use databases::flushes_whole_databases;
 pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};

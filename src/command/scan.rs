@@ -3,6 +3,7 @@
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::items::{ItemValue, Items};
+use super::legacy;
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::{Kind, ScanCursor};
@@ -11,25 +12,9 @@ use crate::types::number::{format_f64_17_digits, format_f64_at, parse_u64};
 
 const COUNT_DEFAULT: usize = 10;
 
-/// Parses a cursor. Below feature level 5, an empty string means 0 and a negative number wraps around 2^64.
 pub(super) fn parse_cursor(arg: &[u8], level: Level) -> Result<ScanCursor, CommandError> {
-    const INVALID: CommandError = CommandError::Static("ERR invalid cursor");
-    if level >= Level::REDIS_8 {
-        return parse_u64(arg).map(ScanCursor).ok_or(INVALID);
-    }
-    let (negative, digits) = match arg {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() && arg.is_empty() {
-        return Ok(ScanCursor::START);
-    }
-    if !digits.iter().all(u8::is_ascii_digit) {
-        return Err(INVALID);
-    }
-    let number = parse_u64(digits).ok_or(INVALID)?;
-    Ok(ScanCursor(if negative { number.wrapping_neg() } else { number }))
+    let number = if level >= Level::REDIS_8 { parse_u64(arg) } else { legacy::numbers::parse_cursor(arg) };
+    number.map(ScanCursor).ok_or(CommandError::Static("ERR invalid cursor"))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

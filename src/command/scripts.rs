@@ -2,7 +2,6 @@
 
 use super::error::{CommandError, NOT_INTEGER};
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec, ServerCommand, Subcommand};
-use crate::level::Level;
 use crate::types::number::parse_i64;
 
 /// The error of the placeholder handlers. The shard executes commands with [`Flags::SCRIPT`] itself, and their
@@ -18,7 +17,6 @@ const CALLS: Flags = Flags::SCRIPT
 
 const CALL: CommandSpec = CommandSpec {
     since: "7.0.0",
-    level: Level::PROGRAMS,
     group: Group::Scripting,
     arity: Arity::at_least(3),
     flags: CALLS.or(Flags::MAY_REPLICATE),
@@ -90,7 +88,6 @@ const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_su
 const CONTAINER: CommandSpec = CommandSpec {
     // SCRIPT KILL and FUNCTION KILL must work even if the clients that wait for a script have used up `maxclients`.
     flags: Flags::BEYOND_MAXCLIENTS,
-    level: Level::PROGRAMS,
     group: Group::Scripting,
     arity: Arity::at_least(2),
     complexity: "O(1)",

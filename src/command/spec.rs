@@ -7,7 +7,6 @@ use super::error::{CommandError, CommandResult};
 pub use super::flags::Flags;
 pub use super::holds::Holds;
 pub use super::syntax::{Arg, ArgKind};
-use crate::level::Level;
 use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::resp::Reply;
 use crate::storage::Kind;
@@ -21,8 +20,6 @@ pub struct CommandSpec {
     pub name: &'static str,
     /// The version of Redis, a Redis module, Valkey or kvorum that introduced the command.
     pub since: &'static str,
-    /// The feature level that introduced the command. A cluster rejects the command until all nodes support that level.
-    pub level: Level,
     pub group: Group,
     pub arity: Arity,
     pub flags: Flags,
@@ -52,7 +49,6 @@ impl CommandSpec {
     pub const BASE: Self = Self {
         name: "",
         since: "",
-        level: Level::FIRST,
         group: Group::Generic,
         arity: Arity(0),
         flags: Flags::NONE,

@@ -8,7 +8,7 @@ use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
 use super::host::IsLate;
 use super::interpreter::compile;
 use super::source::{Sha1, Source, sha1_hex};
-use crate::level::Level;
+use super::vm::Edition;
 use crate::limits::{SCRIPT_CACHE_MAX_BYTES, SCRIPT_TEXT_MAX_BYTES};
 
 #[derive(Debug)]
@@ -39,8 +39,7 @@ impl Program {
     /// Compiles a script. Returns the error reply if it is invalid or too large.
     pub fn script(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, flags) = (source_of(text)?, flags_of_script(text)?);
-        // The image is cached, so compile it for the feature level that calls will most likely have.
-        compile(&source, (false, Level::newest()), is_late)?;
+        compile(&source, (false, Edition::Second), is_late)?;
         let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
         Ok(Arc::new(Self {
             keeps_to_declared_keys: source.keeps_to_declared_keys(),
@@ -69,8 +68,8 @@ impl Library {
     /// Compiles a library and runs it to register its functions. Returns the error reply if it is invalid or too large.
     pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
-        // Validate at a fixed feature level: libraries are stored, so every build must accept the same ones.
-        let functions = compile(&source, (true, Level::PROGRAMS), is_late)?;
+        // Validate with a fixed edition: libraries are stored, so every build must accept the same ones.
+        let functions = compile(&source, (true, Edition::First), is_late)?;
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use super::declared::DeclaredSlots;
 use super::host::{Abort, Environment, Event, Host};
 use super::invocation::Invocation;
+use super::legacy;
 use super::memory::Claim;
 use super::server_commands::{self, Subscriptions};
 use crate::acl::Permissions;
 use crate::command::error::{CommandResult, NOT_INTEGER, OUT_OF_MEMORY, arity_error};
 use crate::command::renames::Renames;
-use crate::command::streams::asks_to_wait;
 use crate::command::{
-    Access, CommandError, CommandOutcome, CommandSpec, Flags, Group, Growth, Handler, ServerCommand, Subcommand,
-    Waiting, database, find_subcommand, keys_of,
+    Access, CommandError, CommandOutcome, CommandSpec, Flags, Handler, ServerCommand, Subcommand, database,
+    find_subcommand, keys_of,
 };
 use crate::level::Level;
 use crate::limits::{SCRIPT_SLEEP_MAX, SCRIPT_UNCLAIMED_REPLY_BYTES};
@@ -34,25 +34,10 @@ const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
 );
 /// The error for a search by a script that the dispatcher did not send to the transaction driver as a search.
-pub const NO_SEARCH: CommandError = CommandError::Static(
-    "ERR to search, a script must name the command in its text or its arguments, and cross-shard-transactions must be on",
-);
+pub const NO_SEARCH: CommandError =
+    CommandError::Static("ERR to search, a script must name the command in its text or its arguments");
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
-
-/// Below feature level 5, these commands fail with `NOT_ALLOWED`. Other blocking commands fail with another error.
-const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
-/// Subcommands that are treated as unknown below a feature level.
-const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
-    ("CLIENT", "CAPA", Level::REDIS_8),
-    ("CLIENT", "ORDERED", Level::ORDER),
-    ("BACKUP", "RELEASE", Level::ARCHIVE_WRITER),
-    ("BACKUP", "TAKEOVER", Level::ARCHIVE_WRITER),
-    ("BACKUP", "UNFENCE", Level::TAKE_OVERS),
-    ("CLUSTER", "ACCEPT-LOSS", Level::RECOVERY_COMMANDS),
-    ("CLUSTER", "ADOPT", Level::RECOVERY_COMMANDS),
-    ("CLUSTER", "UNSET", Level::RECOVERY_COMMANDS),
-];
 
 /// Checks and executes the commands of one script call.
 pub(super) struct Commands<'c> {
@@ -121,7 +106,8 @@ impl<'c> Commands<'c> {
     /// Looks up a request's command. A command of a later feature level is treated as unknown, so it costs the same
     /// steps as in a build that lacks it.
     fn find(&self, args: &[&[u8]]) -> Option<&'static CommandSpec> {
-        let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?.in_transaction();
+        let is_known = |spec: &&CommandSpec| legacy::names::knows_command(self.environment.level, spec.name);
+        let spec = self.renames.find(args[0]).filter(is_known)?.in_transaction();
         Some(match self.invocation.is_read_only && !self.must_be_deterministic {
             _ if !self.is_redis_8() => spec,
             true => spec.for_shard(args),
@@ -155,13 +141,8 @@ impl<'c> Commands<'c> {
 
     /// Returns the cost of a command in steps. Each argument byte, which the command may store, costs one step.
     pub(super) fn steps(&self, spec: Option<&CommandSpec>, args: &[&[u8]]) -> usize {
-        let of_command = match spec.map_or(Growth::Arguments, |spec| spec.growth) {
-            // From feature level 5 on, the shard measures the actual growth and work instead.
-            _ if self.environment.level >= Level::INTEGRITY => 0,
-            Growth::Arguments | Growth::Estimated(_) => 0,
-            Growth::Copy => 10_000,
-            offset @ Growth::Offset(_) => offset.bytes(args).min(1 << 29) as usize / 1024,
-        };
+        // From feature level 5 on, the shard measures the actual growth and work instead.
+        let of_command = spec.filter(|_| !self.is_redis_8()).map_or(0, |spec| legacy::calls::growth_steps(spec, args));
         let prepared = match spec.map(|spec| spec.handler) {
             Some(Handler::Server(ServerCommand::Info)) => self.invocation.info,
             Some(Handler::Server(ServerCommand::Pubsub)) => self.invocation.subscriptions,
@@ -227,9 +208,8 @@ impl<'c> Commands<'c> {
         };
         let spec = self.find(args).filter(is_known).ok_or("Invalid command passed to redis.acl_check_cmd()")?;
         flags_of(spec, args, self.environment.level).or(Err("Wrong number of args for redis.acl_check_cmd()"))?;
-        // Below level 5, WAIT and WAITAOF are not in the category @blocking.
-        let older = CommandSpec { flags: Flags::CONNECTION, ..*spec };
-        let spec = if !self.is_redis_8() && matches!(spec.name, "WAIT" | "WAITAOF") { &older } else { spec };
+        let older = if self.is_redis_8() { None } else { legacy::calls::spec_for_acl(spec) };
+        let spec = older.as_ref().unwrap_or(spec);
         Ok(self
             .permissions
             .as_ref()
@@ -243,14 +223,15 @@ impl<'c> Commands<'c> {
             Handler::Server(Debug) => self.invocation.may_debug,
             Handler::Server(Info | Pubsub | Wait | Waitaof) => self.is_redis_8(),
             Handler::Server(command) => matches!(command, Echo | Ping | Publish | Select | Spublish | Time),
-            Handler::Write(_) if !self.is_redis_8() && BLOCKING_POPS.contains(&spec.name) => false,
+            Handler::Write(_) if !self.is_redis_8() && legacy::calls::BLOCKING_POPS.contains(&spec.name) => false,
             Handler::Read(_) | Handler::Write(_) => !flags.has(Flags::NOSCRIPT),
         };
         if !is_allowed {
             return if flags.has(Flags::NOSCRIPT) { Err(NOT_ALLOWED) } else { self.refuse(NOT_ALLOWED) };
         }
         if spec.is_driven_search() && !self.host.waits_for_shards() {
-            return self.refuse(NO_SEARCH);
+            let is_old = self.environment.level <= legacy::calls::NO_SEARCH_LEVEL_MAX;
+            return self.refuse(if is_old { legacy::calls::NO_SEARCH } else { NO_SEARCH });
         }
         if let Some(Err(denial)) = self.permissions.as_ref().map(|it| it.check(spec, self.environment.db, args)) {
             self.host.note(Event::Denied(self.invocation.caller().0, &denial));
@@ -269,12 +250,8 @@ impl<'c> Commands<'c> {
             return self.refuse(CommandError::Static(OUT_OF_MEMORY));
         }
         // From feature level 5 on, a blocking command makes one non-blocking attempt, as in a transaction.
-        let would_wait = |_: Waiting| spec.group != Group::Stream || asks_to_wait(args, Level::SLOTS);
-        if !self.is_redis_8() && Waiting::of(spec, args).is_some_and(would_wait) {
-            let name = spec.name.to_ascii_lowercase();
-            return Err(CommandError::Text(format!(
-                "ERR {name} command is not allowed with BLOCK option from scripts"
-            )));
+        if !self.is_redis_8() {
+            legacy::calls::check_blocking(spec, args)?;
         }
         if spec.is_message()
             && self.environment.level >= Level::KNOWN_RECEIVERS
@@ -401,9 +378,7 @@ impl<'c> Commands<'c> {
 fn flags_of(spec: &CommandSpec, args: &[&[u8]], level: Level) -> Result<Flags, CommandError> {
     let (arity, flags) = match args.get(1).filter(|_| !spec.subcommands.is_empty()) {
         Some(name) => {
-            let is_known = |it: &&Subcommand| {
-                !NEW_SUBCOMMANDS.iter().any(|&(of, name, since)| level < since && (of, name) == (spec.name, it.name))
-            };
+            let is_known = |it: &&Subcommand| legacy::names::knows_subcommand(level, spec.name, it.name);
             find_subcommand(spec, name)
                 .filter(is_known)
                 .map(|subcommand| (subcommand.arity, subcommand.flags))

@@ -20,7 +20,6 @@ use super::vm::{Edition, Image, Lua, Raise, Returned, Type, Vm};
 use crate::acl::Permissions;
 use crate::command::error::CommandResult;
 use crate::command::{CommandError, split_keys};
-use crate::level::Level;
 use crate::limits::{
     IDLE_INTERPRETERS_MAX, IMAGES_MAX_BYTES, LIBRARY_IMAGES_MAX_BYTES, SCRIPT_LOAD_MAX_BYTES, SCRIPT_LOAD_MAX_STEPS,
 };
@@ -86,14 +85,13 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
 /// Compiles a source to validate it. For a library, returns its functions.
 pub(super) fn compile(
     source: &Source,
-    (is_library, level): (bool, Level),
+    (is_library, edition): (bool, Edition),
     is_late: IsLate<'_>,
 ) -> Result<Vec<Declaration>, String> {
-    let edition = Edition::of(level);
     with_interpreter(|interpreter| {
         let (image, functions) = interpreter.compile(source, is_library, (LOAD, edition), is_late)?;
-        // Calls will most likely use the newest feature level, so an image of another edition is not worth caching.
-        if edition == Edition::of(Level::newest()) {
+        // Only old log entries use the first edition, so its images are not worth caching.
+        if edition == Edition::Second {
             interpreter.images[usize::from(is_library)].insert((source.id, edition), image);
         }
         Ok(functions)
@@ -249,8 +247,8 @@ fn call(
 ) -> Result<(), Raise> {
     let is_function = invocation.kind.is_function();
     if is_function && lua.is_redis_8() {
-        // Look the function up by name. Its number comes from validating the library at `Level::PROGRAMS`. From level 5
-        // on the library sees another `redis.REDIS_VERSION`, and may register different functions.
+        // Look the function up by name. Its number comes from validating the library with `Edition::First`. This
+        // edition has another `redis.REDIS_VERSION`, so the library may register different functions.
         lua.field(CODE, &String::from_utf8_lossy(name).to_ascii_lowercase());
     } else if is_function {
         lua.element(CODE, invocation.function);

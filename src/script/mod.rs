@@ -22,7 +22,7 @@
 //!   replies. The time and the random seed are inputs, never read from the system.
 //! - Budgets count steps, not time, so all replicas abort a script at the same point.
 //! - Step costs and the contents of an image therefore change only with a new feature level, and entries of earlier
-//!   levels keep the old behavior.
+//!   levels keep the old behavior (`legacy`).
 //! - Running scripts share memory pools (`memory`). A full pool delays a script, but never aborts it.
 //!
 //! # Caveats
@@ -42,6 +42,7 @@ mod host;
 mod images;
 mod interpreter;
 mod invocation;
+mod legacy;
 mod libraries;
 mod memory;
 mod server_commands;

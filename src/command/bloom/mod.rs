@@ -8,7 +8,6 @@ mod write;
 pub use chunks::filter_chunks;
 
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec};
-use crate::level::Level;
 use crate::storage::extension::NOMINAL_PAGE_BYTES;
 use crate::types::bloom::Filter;
 use crate::types::extension::Extension;
@@ -23,7 +22,6 @@ const MANY_ITEMS: &str = "O(N*K) for N items and K sub-filters";
 
 const READ: CommandSpec = CommandSpec {
     since: "1.0.0",
-    level: Level::REDIS_8,
     group: Group::Extension(Filter::IDENTITY.id),
     flags: Flags::READONLY,
     keys: &[KeySpec::one(1, Access::Read)],

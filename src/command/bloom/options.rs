@@ -60,16 +60,17 @@ pub(super) fn of_insert(args: &[&[u8]], level: Level) -> Result<(Option<Paramete
     let mut cursor = Cursor::new(args, 2);
     let mut next = || cursor.next_arg().ok_or_else(|| arity_error("bf.insert"));
     let bad = |text| move |_| CommandError::Static(text);
+    let has_valkey_options = level >= Level::VALKEY_FILTERS;
     while let Ok(word) = next() {
         match &word.to_ascii_uppercase()[..] {
             b"CAPACITY" => parameters.capacity = capacity(next()?).map_err(bad("Bad capacity"))?,
             b"ERROR" => parameters.error_rate = error_rate(next()?).map_err(bad("Bad error rate"))?,
             b"EXPANSION" => parameters.expansion = expansion(next()?).map_err(bad("Bad expansion"))?,
-            b"SEED" if level >= Level::VALKEY_FILTERS => {
+            b"SEED" if has_valkey_options => {
                 let seed = next()?.try_into().or(Err(CommandError::Static("ERR the seed must have 32 bytes")))?;
                 parameters.valkey.get_or_insert(ValkeyLayout::DEFAULT).seed = seed;
             }
-            b"TIGHTENING" if level >= Level::VALKEY_FILTERS => {
+            b"TIGHTENING" if has_valkey_options => {
                 let ratio = error_rate(next()?).map_err(bad("ERR (0 < tightening ratio range < 1)"))?;
                 parameters.valkey.get_or_insert(ValkeyLayout::DEFAULT).tightening = ratio;
             }

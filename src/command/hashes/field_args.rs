@@ -1,19 +1,19 @@
 //! Argument parsing for the HEXPIRE family, HGETEX and HSETEX. Options may precede or follow `FIELDS count …`.
 
-use super::field_args_level_4 as level_4;
 use super::field_expiry::{Condition, SECOND_MS, parse_expiry};
 use crate::command::error::{CommandError, arity_error};
+use crate::command::legacy::field_args as legacy;
 use crate::level::Level;
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-pub(super) const NO_COUNT: CommandError = CommandError::Static("ERR invalid number of fields");
-pub(super) const NO_COUNT_TO_EXPIRE: CommandError =
+pub(in crate::command) const NO_COUNT: CommandError = CommandError::Static("ERR invalid number of fields");
+pub(in crate::command) const NO_COUNT_TO_EXPIRE: CommandError =
     CommandError::Static("ERR Parameter `numFields` should be greater than 0");
-pub(super) const NO_TIME: CommandError = CommandError::Static("ERR missing expire time");
-pub(super) const FIELD_CONDITIONS: CommandError =
+pub(in crate::command) const NO_TIME: CommandError = CommandError::Static("ERR missing expire time");
+pub(in crate::command) const FIELD_CONDITIONS: CommandError =
     CommandError::Static("ERR Only one of FXX or FNX arguments can be specified");
-pub(super) const SET_EXPIRIES: CommandError =
+pub(in crate::command) const SET_EXPIRIES: CommandError =
     CommandError::Static("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified");
 const GET_EXPIRIES: CommandError =
     CommandError::Static("ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified");
@@ -21,29 +21,29 @@ const FIELDS_TWICE: CommandError = CommandError::Static("ERR FIELDS keyword spec
 const NO_FIELDS: CommandError = CommandError::Static("ERR missing FIELDS argument");
 
 /// A list of fields, or of alternating fields and values.
-pub(super) type Fields<'a> = &'a [&'a [u8]];
+pub(in crate::command) type Fields<'a> = &'a [&'a [u8]];
 
 /// How a command changes the expiry of its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldExpiry {
+pub(in crate::command) enum FieldExpiry {
     Clear,
     Keep,
     At(UnixMs),
 }
 
 #[derive(Default)]
-pub(super) struct ValueArgs<'a> {
-    pub(super) fields: Fields<'a>,
-    pub(super) expiry: Option<FieldExpiry>,
+pub(in crate::command) struct ValueArgs<'a> {
+    pub(in crate::command) fields: Fields<'a>,
+    pub(in crate::command) expiry: Option<FieldExpiry>,
     /// `Some(true)` for `FXX` (all fields must exist), `Some(false)` for `FNX` (none may exist).
-    pub(super) fields_exist: Option<bool>,
+    pub(in crate::command) fields_exist: Option<bool>,
     /// `Some(true)` for `XX` (the key must exist), `Some(false)` for `NX` (it must not).
-    pub(super) key_exists: Option<bool>,
+    pub(in crate::command) key_exists: Option<bool>,
 }
 
 /// Parses `EX`, `PX`, `EXAT` or `PXAT`. Returns the unit of the option's argument in ms, and the time from which the
 /// argument counts. Returns `None` for any other word.
-pub(super) fn expiry_word(word: &[u8], now: UnixMs) -> Option<(i64, UnixMs)> {
+pub(in crate::command) fn expiry_word(word: &[u8], now: UnixMs) -> Option<(i64, UnixMs)> {
     Some(match word.to_ascii_uppercase().as_slice() {
         b"EX" => (SECOND_MS, now),
         b"PX" => (1, now),
@@ -53,7 +53,7 @@ pub(super) fn expiry_word(word: &[u8], now: UnixMs) -> Option<(i64, UnixMs)> {
     })
 }
 
-pub(super) fn unknown_argument(word: &[u8]) -> CommandError {
+pub(in crate::command) fn unknown_argument(word: &[u8]) -> CommandError {
     CommandError::Text(format!("ERR unknown argument: {}", String::from_utf8_lossy(word)))
 }
 
@@ -75,7 +75,7 @@ pub(super) fn of_hexpire<'a>(args: Fields<'a>, level: Level) -> Result<(Conditio
         CommandError::Static("ERR FIELDS requires at least numfields and one field argument");
     const CONDITIONS: CommandError = CommandError::Static("ERR Multiple condition flags specified");
     if level < Level::REDIS_8 {
-        return level_4::of_hexpire(args);
+        return legacy::of_hexpire(args);
     }
     let (mut rest, mut fields) = (&args[3..], None);
     let (mut condition, mut is_contradictory) = (None, false);
@@ -96,11 +96,11 @@ pub(super) fn of_hexpire<'a>(args: Fields<'a>, level: Level) -> Result<(Conditio
 
 impl<'a> ValueArgs<'a> {
     pub(super) fn of_hgetex(args: Fields<'a>, now: UnixMs, level: Level) -> Result<Self, CommandError> {
-        if level < Level::REDIS_8 { level_4::of_hgetex(args, now) } else { Self::parse(args, now, false) }
+        if level < Level::REDIS_8 { legacy::of_hgetex(args, now) } else { Self::parse(args, now, false) }
     }
 
     pub(super) fn of_hsetex(args: Fields<'a>, now: UnixMs, level: Level) -> Result<Self, CommandError> {
-        if level < Level::REDIS_8 { level_4::of_hsetex(args, now) } else { Self::parse(args, now, true) }
+        if level < Level::REDIS_8 { legacy::of_hsetex(args, now) } else { Self::parse(args, now, true) }
     }
 
     fn parse(args: Fields<'a>, now: UnixMs, sets: bool) -> Result<Self, CommandError> {

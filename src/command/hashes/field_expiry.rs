@@ -19,10 +19,16 @@ const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
 /// The error for an invalid `numfields`. Some commands use a different message.
-pub(super) const NOT_POSITIVE: CommandError = CommandError::Static("ERR Number of fields must be a positive integer");
+pub(in crate::command) const NOT_POSITIVE: CommandError =
+    CommandError::Static("ERR Number of fields must be a positive integer");
 
 /// Parses a TTL or a timestamp, and returns `base + arg * unit_ms`.
-pub(super) fn parse_expiry(arg: &[u8], unit_ms: i64, base: UnixMs, name: &str) -> Result<UnixMs, CommandError> {
+pub(in crate::command) fn parse_expiry(
+    arg: &[u8],
+    unit_ms: i64,
+    base: UnixMs,
+    name: &str,
+) -> Result<UnixMs, CommandError> {
     const NEGATIVE: CommandError = CommandError::Static("ERR invalid expire time, must be >= 0");
     let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
     if number < 0 {
@@ -41,7 +47,7 @@ pub(super) fn stored_time(ctx: &WriteContext<'_>, wall: UnixMs) -> UnixMs {
 }
 
 /// Parses `FIELDS numfields field …`, which must start at index `at` and extend to the last argument.
-pub(super) fn parse_fields<'a>(
+pub(in crate::command) fn parse_fields<'a>(
     args: &'a [&'a [u8]],
     at: usize,
     not_positive: CommandError,
@@ -61,7 +67,7 @@ pub(super) fn parse_fields<'a>(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(in crate::command) enum Condition {
     None,
     IfNoExpiry,
     IfHasExpiry,
@@ -70,7 +76,7 @@ pub(super) enum Condition {
 }
 
 impl Condition {
-    pub(super) fn parse(word: &[u8]) -> Option<Self> {
+    pub(in crate::command) fn parse(word: &[u8]) -> Option<Self> {
         Some(match word.to_ascii_uppercase().as_slice() {
             b"NX" => Self::IfNoExpiry,
             b"XX" => Self::IfHasExpiry,

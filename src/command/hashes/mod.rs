@@ -1,9 +1,8 @@
 //! Hash commands.
 
 mod expiry_table;
-mod field_args;
-mod field_args_level_4;
-mod field_expiry;
+pub(super) mod field_args;
+pub(super) mod field_expiry;
 mod getset;
 mod number;
 mod read;

@@ -4,7 +4,6 @@ use super::{arrays, get, inspect, remove, scalars, set};
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey, Subcommand,
 };
-use crate::level::Level;
 use crate::types::extension::Extension;
 use crate::types::json::Document;
 use crate::types::json::limits::DOCUMENT_MAX_BYTES;
@@ -22,7 +21,6 @@ const DEL_ARGS: &[Arg] =
 
 const READ: CommandSpec = CommandSpec {
     since: "8.0.0",
-    level: Level::REDIS_8,
     group: Group::Extension(Document::IDENTITY.id),
     arity: Arity::at_least(2),
     flags: Flags::READONLY,

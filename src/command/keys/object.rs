@@ -38,14 +38,14 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         return Ok(());
     };
     let at = ctx.at(key);
-    let engine = ctx.engine(at);
+    let (engine, is_redis_8) = (ctx.engine(at), ctx.level >= Level::REDIS_8);
     match subcommand.as_slice() {
-        b"ENCODING" if ctx.level >= Level::REDIS_8 && meta.kind == Kind::List => match engine.list(at, ctx.now)? {
+        b"ENCODING" if is_redis_8 && meta.kind == Kind::List => match engine.list(at, ctx.now)? {
             Some(list) => reply.bulk(list_encoding(&list, ctx.store.encoding().list_max_listpack_size)?.as_bytes()),
             None => reply.null(),
         },
         b"ENCODING" => match engine.encoding(at, ctx.now)? {
-            Some("embstr") if ctx.level >= Level::REDIS_8 => {
+            Some("embstr") if is_redis_8 => {
                 let len = engine.string(at, ctx.now)?.as_ref().map_or(0, string_len);
                 reply.bulk(if key.len() + len <= EMBEDDED_MAX_BYTES { "embstr" } else { "raw" }.as_bytes());
             }
@@ -61,7 +61,7 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         }
         b"FREQ" => return Err(NO_FREQUENCY),
         b"REFCOUNT" => {
-            let shared = ctx.level < Level::REDIS_8
+            let shared = !is_redis_8
                 && meta.kind == Kind::String
                 && matches!(engine.string(at, ctx.now)?, Some(StringValue::Int(0..SHARED_INTEGERS)));
             reply.integer(if shared { SHARED_REFERENCES } else { 1 });

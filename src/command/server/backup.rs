@@ -1,14 +1,12 @@
 //! The declaration of BACKUP.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
-use crate::level::Level;
 
 const CHANGE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI);
 
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     name: "BACKUP",
     since: "0.1.0",
-    level: Level::BACKUP,
     group: Group::Server,
     arity: Arity::at_least(2),
     summary: "Controls backups to the archive at backup-url.",

@@ -1,7 +1,6 @@
 //! Declarations of the commands for the server's settings, state and snapshots.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
-use crate::level::Level;
 
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
@@ -315,7 +314,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "SCRUB",
         since: "0.1.0",
-        level: Level::INTEGRITY,
         group: Group::Server,
         arity: Arity::exactly(1),
         flags: Flags::ADMIN.or(Flags::NOSCRIPT),

@@ -3,7 +3,6 @@
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand,
 };
-use crate::level::Level;
 
 const LOOKS: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 const SUBSCRIBES: Flags = LOOKS.or(Flags::NOSCRIPT);
@@ -33,7 +32,7 @@ impl CommandSpec {
         self.group == Group::Pubsub && self.flags.has(Flags::MAY_REPLICATE)
     }
 
-    /// Returns the MULTI variant of PUBLISH or SPUBLISH, used from feature level 6 on. Other commands are unchanged.
+    /// Returns the MULTI variant of PUBLISH or SPUBLISH. Other commands are unchanged.
     #[inline]
     pub fn in_block(&'static self) -> &'static Self {
         if self.is_message() { &IN_BLOCKS[usize::from(self.is_sharded_message())] } else { self }
@@ -69,7 +68,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "PUBLISH",
         since: "2.0.0",
         group: Group::Pubsub,
-        level: Level::PROGRAMS,
         arity: Arity::exactly(3),
         flags: PUBLISHES,
         summary: "Sends a message to the subscribers of a channel.",
@@ -132,7 +130,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "SPUBLISH",
         since: "7.0.0",
         group: Group::Pubsub,
-        level: Level::PROGRAMS,
         arity: Arity::exactly(3),
         flags: PUBLISHES.or(Flags::SHARDED_MESSAGE),
         keys: &[KeySpec::one(1, Access::Channel)],

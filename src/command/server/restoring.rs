@@ -1,7 +1,6 @@
 //! Declaration of RESTORING, with which `kvorum restore` closes its target to other clients and reopens it.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
-use crate::level::Level;
 
 const RESTORING: Subcommand = Subcommand {
     since: "0.1.0",
@@ -14,7 +13,6 @@ const RESTORING: Subcommand = Subcommand {
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     name: "RESTORING",
     since: "0.1.0",
-    level: Level::INTEGRITY,
     group: Group::Server,
     arity: Arity::at_least(2),
     summary: "Closes the server or cluster to other clients while a backup is restored.",

@@ -4,7 +4,6 @@ use std::sync::LazyLock;
 
 use crate::command::error::CommandError;
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Shards};
-use crate::level::Level;
 
 const READ: Flags = Flags::READONLY;
 const REMOVE: Flags = Flags::WRITE.or(Flags::NOSCRIPT);
@@ -23,7 +22,6 @@ const FIELDS: Arg = Arg::block(
 
 const SEARCH: CommandSpec = CommandSpec {
     since: "8.0.0",
-    level: Level::SEARCH,
     group: Group::Search,
     handler: Handler::Server(ServerCommand::Search),
     ..CommandSpec::BASE
@@ -94,7 +92,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "FT.CONFIG",
-        level: Level::LARGE_INDEXES,
         arity: Arity::at_least(3),
         flags: Flags::ADMIN.or(Flags::NOSCRIPT),
         summary: "Reads or changes the settings of search.",
@@ -150,7 +147,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.HYBRID",
         since: "8.4.0",
-        level: Level::LARGE_INDEXES,
         arity: Arity::at_least(7),
         flags: READ,
         summary: "Ranks documents by a text query and by vector similarity together.",

@@ -1,7 +1,6 @@
 //! Declarations of SENTINEL and FAILOVER.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
-use crate::level::Level;
 
 const NAME: &[Arg] = &[Arg::string("master-name")];
 
@@ -13,7 +12,6 @@ const fn look(name: &'static str, since: &'static str, summary: &'static str, ar
 pub(super) const SENTINEL: CommandSpec = CommandSpec {
     name: "SENTINEL",
     since: "2.8.4",
-    level: Level::REDIS_8,
     group: Group::Cluster,
     arity: Arity::at_least(2),
     flags: Flags::NOSCRIPT,
@@ -40,7 +38,6 @@ pub(super) const SENTINEL: CommandSpec = CommandSpec {
 pub(super) const FAILOVER: CommandSpec = CommandSpec {
     name: "FAILOVER",
     since: "6.2.0",
-    level: Level::REDIS_8,
     group: Group::Server,
     arity: Arity::at_least(1),
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),

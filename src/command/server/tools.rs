@@ -3,14 +3,12 @@
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand,
 };
-use crate::level::Level;
 
 const ADMINISTRATIVE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
 
 const REPLICAOF: CommandSpec = CommandSpec {
     name: "REPLICAOF",
     since: "5.0.0",
-    level: Level::PROGRAMS,
     group: Group::Server,
     arity: Arity::at_least(3),
     flags: ADMINISTRATIVE.or(Flags::STALE).or(Flags::NO_MULTI),
@@ -187,7 +185,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "WAITAOF",
         since: "7.2.0",
-        level: Level::PROGRAMS,
         group: Group::Generic,
         arity: Arity::exactly(4),
         flags: Flags::BLOCKING.or(Flags::CONNECTION),

@@ -6,8 +6,9 @@ use std::rc::Rc;
 
 use super::options::Options;
 use crate::command::error::CommandError;
+use crate::command::legacy;
 use crate::level::Level;
-use crate::types::number::{is_c_space, parse_f64};
+use crate::types::number::parse_f64;
 
 pub(super) fn by_elements(
     elements: &mut Vec<Vec<u8>>,
@@ -50,7 +51,8 @@ pub(super) fn by_texts(
 /// Parses a numeric sort key. A missing value counts as 0.
 pub(super) fn weight(text: Option<&[u8]>, level: Level) -> Result<f64, CommandError> {
     const NOT_NUMBER: CommandError = CommandError::Static("ERR One or more scores can't be converted into double");
-    text.map_or(Some(0.0), if level >= Level::REDIS_8 { parse_f64 } else { number }).ok_or(NOT_NUMBER)
+    text.map_or(Some(0.0), if level >= Level::REDIS_8 { parse_f64 } else { legacy::numbers::parse_weight })
+        .ok_or(NOT_NUMBER)
 }
 
 pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Vec<Vec<u8>> {
@@ -61,15 +63,6 @@ pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Op
         if options.descending { ordering.reverse() } else { ordering }
     });
     numbered.into_iter().map(|(_, element)| element).collect()
-}
-
-/// Parses a number like `strtod`, for feature levels up to 4: leading whitespace is skipped, and an empty string is 0.
-fn number(text: &[u8]) -> Option<f64> {
-    let text = c_string(text);
-    if text.is_empty() {
-        return Some(0.0);
-    }
-    parse_f64(&text[text.iter().take_while(|byte| is_c_space(**byte)).count()..])
 }
 
 /// Compares two strings as Redis does in the C locale: in full if SORT has `STORE`, otherwise up to a NUL byte.
@@ -87,13 +80,13 @@ fn compare_c_strings(a: &[u8], b: &[u8]) -> Ordering {
     next(a).cmp(&next(b))
 }
 
-fn c_string(text: &[u8]) -> &[u8] {
-    text.split(|&byte| byte == 0).next().unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn c_string(text: &[u8]) -> &[u8] {
+        text.split(|&byte| byte == 0).next().unwrap_or_default()
+    }
 
     #[test]
     fn texts_end_at_a_zero_byte() {
@@ -102,18 +95,6 @@ mod tests {
             for b in texts {
                 assert_eq!(compare_c_strings(a, b), c_string(a).cmp(c_string(b)), "{a:?} and {b:?}");
             }
-        }
-    }
-
-    #[test]
-    fn numbers_are_those_of_strtod() {
-        assert_eq!(number(b""), Some(0.0));
-        assert_eq!(number(b" \t1.5"), Some(1.5));
-        assert_eq!(number(b"0x10"), Some(16.0));
-        assert_eq!(number(b"-inf"), Some(f64::NEG_INFINITY));
-        assert_eq!(number(b"1\0more"), Some(1.0));
-        for text in ["1 ", " ", "nan", "x", "1e400"] {
-            assert_eq!(number(text.as_bytes()), None, "{text:?}");
         }
     }
 }

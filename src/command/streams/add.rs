@@ -167,10 +167,10 @@ pub(super) fn xsetid(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
             return Err(SYNTAX);
         }
     }
-    let level = ctx.level;
+    let is_redis_8 = ctx.level >= Level::REDIS_8;
     let set = edit(ctx, args[1], false, |stream| {
         let head = stream.head();
-        if level >= Level::REDIS_8 && last < head.max_deleted {
+        if is_redis_8 && last < head.max_deleted {
             return Err(BEFORE_GAP);
         }
         if head.len > 0 {
@@ -187,7 +187,7 @@ pub(super) fn xsetid(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
             }
         }
         let max_deleted = if max_deleted.is_zero() { head.max_deleted } else { max_deleted };
-        if level >= Level::REDIS_8 {
+        if is_redis_8 {
             reindex_pending_after(stream, last)?;
         }
         stream.set_counters(last, added.unwrap_or(head.added), max_deleted)?;

@@ -23,7 +23,7 @@ pub(super) enum From {
 
 #[derive(Default)]
 pub(super) struct ReadArgs<'a> {
-    level: Level,
+    is_redis_8: bool,
     /// The `BLOCK` timeout. 0 means no timeout.
     pub(super) block_ms: Option<u64>,
     /// The maximum number of entries per stream. 0 means no limit.
@@ -48,13 +48,14 @@ impl<'a> ReadArgs<'a> {
         const ONLY_CLAIM: CommandError =
             CommandError::Static("ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.");
         let groups = args[0].eq_ignore_ascii_case(b"XREADGROUP");
-        let mut parsed = Self { level, ..Self::default() };
+        let is_redis_8 = level >= Level::REDIS_8;
+        let mut parsed = Self { is_redis_8, ..Self::default() };
         let mut cursor = Cursor::new(args, 1);
         while cursor.remaining() > 0 {
             let more = cursor.remaining() - 1;
             if more > 0 && cursor.accept("BLOCK") {
-                parsed.block_ms = Some(timeout(cursor.required()?, now, level)?);
-            } else if more > 0 && level >= Level::REDIS_8 && cursor.accept("CLAIM") {
+                parsed.block_ms = Some(timeout(cursor.required()?, now, is_redis_8)?);
+            } else if more > 0 && is_redis_8 && cursor.accept("CLAIM") {
                 if !groups {
                     return Err(ONLY_CLAIM);
                 }
@@ -69,7 +70,7 @@ impl<'a> ReadArgs<'a> {
                 parsed.keys_at = args.len() - cursor.remaining();
                 let streams = &args[parsed.keys_at..];
                 if !streams.len().is_multiple_of(2) {
-                    return Err(unbalanced(groups, level));
+                    return Err(unbalanced(groups, is_redis_8));
                 }
                 (parsed.keys, parsed.ids) = streams.split_at(streams.len() / 2);
                 break;
@@ -112,8 +113,8 @@ impl<'a> ReadArgs<'a> {
         match (self.ids[position], self.group) {
             (b"$", Some(_)) => Err(MEANINGLESS),
             (b"$", None) => Ok(From::Now),
-            (b"+", Some(_)) if self.level >= Level::REDIS_8 => Err(NO_LAST),
-            (b"+", None) if self.level >= Level::REDIS_8 => Ok(From::Last),
+            (b"+", Some(_)) if self.is_redis_8 => Err(NO_LAST),
+            (b"+", None) if self.is_redis_8 => Ok(From::Last),
             (b">", None) => Err(ONLY_GROUPS),
             (b">", Some(_)) => Ok(From::Undelivered),
             (id, group) => match StreamId::parse(id, 0).ok_or(INVALID_ID)? {
@@ -165,8 +166,8 @@ pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
     options
 }
 
-fn unbalanced(groups: bool, level: Level) -> CommandError {
-    let (name, ids) = match (level >= Level::REDIS_8, groups) {
+fn unbalanced(groups: bool, is_redis_8: bool) -> CommandError {
+    let (name, ids) = match (is_redis_8, groups) {
         (false, _) => ("XREAD", "ID or '$'"),
         (true, false) => ("'xread'", "ID, '+', or '$'"),
         (true, true) => ("'xreadgroup'", "ID or '>'"),
@@ -176,11 +177,11 @@ fn unbalanced(groups: bool, level: Level) -> CommandError {
     ))
 }
 
-fn timeout(arg: &[u8], now: UnixMs, level: Level) -> Result<u64, CommandError> {
+fn timeout(arg: &[u8], now: UnixMs, is_redis_8: bool) -> Result<u64, CommandError> {
     const NO_NUMBER: CommandError = CommandError::Static("ERR timeout is not an integer or out of range");
     const NEGATIVE: CommandError = CommandError::Static("ERR timeout is negative");
     let timeout_ms = parse_i64(arg).ok_or(NO_NUMBER)?;
-    if level >= Level::REDIS_8 && timeout_ms > 0 && timeout_ms.checked_add(now.0).is_none() {
+    if is_redis_8 && timeout_ms > 0 && timeout_ms.checked_add(now.0).is_none() {
         return Err(CommandError::Static("ERR timeout is out of range"));
     }
     u64::try_from(timeout_ms).map_err(|_negative| NEGATIVE)

@@ -14,7 +14,6 @@ use super::release::xnack;
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec, MultiKey, Subcommand, TimeoutArg, Waits,
 };
-use crate::level::Level;
 use crate::storage::Kind;
 
 const BLOCK: Arg = Arg::integer("milliseconds").after("BLOCK").optional();
@@ -54,7 +53,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XACKDEL",
         since: "8.2.0",
-        level: Level::PROGRAMS,
         group: Group::Stream,
         arity: Arity::at_least(6),
         flags: Flags::WRITE.or(Flags::FAST),
@@ -122,7 +120,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XCFGSET",
         since: "8.6.0",
-        level: Level::REDIS_8,
         group: Group::Stream,
         arity: Arity::at_least(2),
         flags: Flags::WRITE.or(Flags::FAST),
@@ -182,7 +179,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XDELEX",
         since: "8.2.0",
-        level: Level::PROGRAMS,
         group: Group::Stream,
         arity: Arity::at_least(5),
         flags: Flags::WRITE.or(Flags::FAST).or(Flags::SEES_DELIVERIES),
@@ -210,7 +206,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XIDMPRECORD",
         since: "8.6.2",
-        level: Level::REDIS_8,
         group: Group::Stream,
         arity: Arity::exactly(5),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
@@ -250,7 +245,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XNACK",
         since: "8.8.0",
-        level: Level::REDIS_8,
         group: Group::Stream,
         arity: Arity::at_least(7),
         flags: Flags::WRITE.or(Flags::FAST),

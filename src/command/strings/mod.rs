@@ -15,7 +15,6 @@ use super::spec::{
     Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey,
     Shards,
 };
-use crate::level::Level;
 use bounded::increx;
 use compare::{delex, delifeq, digest};
 use edit::{append, setrange};
@@ -83,7 +82,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DELEX",
         since: "8.4.0",
-        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::at_least(2),
         flags: Flags::WRITE.or(Flags::FAST),
@@ -98,7 +96,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DELIFEQ",
         since: "9.0.0",
-        level: Level::VALUE_CONDITIONS,
         group: Group::String,
         arity: Arity::exactly(3),
         flags: Flags::WRITE.or(Flags::FAST),
@@ -113,7 +110,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DIGEST",
         since: "8.4.0",
-        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::exactly(2),
         flags: Flags::READONLY.or(Flags::FAST),
@@ -238,7 +234,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "INCREX",
         since: "8.8.0",
-        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::at_least(2),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
@@ -314,7 +309,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "MSETEX",
         since: "8.4.0",
-        level: Level::PROGRAMS,
         group: Group::String,
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS),

@@ -1,11 +1,11 @@
 //! The `cjson` library. Rust's JSON crates are unsuitable, because Lua strings need not be valid UTF-8.
 
 mod decode;
-mod decode_first_edition;
 mod options;
 
 use super::base::unwrap_view;
 use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
+use crate::script::legacy;
 use crate::script::vm::{Lua, Native, Raise, Returned, Type, format_number};
 use options::{depth, invalid_numbers, precision, sparse_array, switch};
 
@@ -59,7 +59,7 @@ fn decode(lua: Lua<'_>) -> Returned {
     one_argument(lua)?;
     let (text, options) = (lua.bytes_argument(1)?, options::current(lua));
     lua.charge(text.len() * 2);
-    if lua.is_redis_8() { decode::decode(lua, text, options) } else { decode_first_edition::decode(lua, text, options) }
+    if lua.is_redis_8() { decode::decode(lua, text, options) } else { legacy::json::decode(lua, text, options) }
 }
 
 fn one_argument(lua: Lua<'_>) -> Result<(), Raise> {
@@ -106,10 +106,10 @@ fn write_number(lua: Lua<'_>, options: &JsonOptions, at: i32, out: &mut Vec<u8>)
 }
 
 /// The bytes that have a short escape sequence. `LETTERS` has the corresponding characters after the backslash.
-const ESCAPED: &[u8] = b"\"\\/\x08\x0c\n\r\t";
-const LETTERS: &[u8] = b"\"\\/bfnrt";
+pub(in crate::script) const ESCAPED: &[u8] = b"\"\\/\x08\x0c\n\r\t";
+pub(in crate::script) const LETTERS: &[u8] = b"\"\\/bfnrt";
 
-fn translate(byte: u8, from: &[u8], to: &[u8]) -> Option<u8> {
+pub(in crate::script) fn translate(byte: u8, from: &[u8], to: &[u8]) -> Option<u8> {
     from.iter().position(|&other| other == byte).map(|index| to[index])
 }
 

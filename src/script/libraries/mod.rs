@@ -6,7 +6,7 @@
 
 mod base;
 mod bit;
-mod json;
+pub(super) mod json;
 mod math;
 mod msgpack;
 mod packing;

@@ -22,8 +22,7 @@ static MEASURED: CommandSpec = CommandSpec { handler: Handler::Read(measured), .
 static ESTIMATED: CommandSpec = CommandSpec { handler: Handler::Read(estimated), ..AS_READ };
 
 impl CommandSpec {
-    /// For MEMORY USAGE, returns the spec that a shard executes as a read, which nodes support from feature level 5 on.
-    /// Returns any other command unchanged.
+    /// For MEMORY USAGE, returns the spec that a shard executes as a read. Returns any other command unchanged.
     #[inline]
     pub fn for_shard(&'static self, args: &[&[u8]]) -> &'static Self {
         let is_usage = matches!(self.handler, Handler::Server(ServerCommand::Memory))

@@ -1,21 +1,21 @@
 //! Argument parsing for the HEXPIRE family, HGETEX and HSETEX up to feature level 4, where the fields must come last.
 
-use super::field_args::{
+use crate::command::error::{CommandError, arity_error};
+use crate::command::hashes::field_args::{
     FIELD_CONDITIONS, FieldExpiry, Fields, NO_COUNT, NO_COUNT_TO_EXPIRE, NO_TIME, SET_EXPIRIES, ValueArgs, expiry_word,
     unknown_argument,
 };
-use super::field_expiry::{Condition, NOT_POSITIVE, parse_expiry, parse_fields};
-use crate::command::error::{CommandError, arity_error};
+use crate::command::hashes::field_expiry::{Condition, NOT_POSITIVE, parse_expiry, parse_fields};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-pub(super) fn of_hexpire(args: Fields<'_>) -> Result<(Condition, Fields<'_>), CommandError> {
+pub(in crate::command) fn of_hexpire(args: Fields<'_>) -> Result<(Condition, Fields<'_>), CommandError> {
     let condition = Condition::parse(args[3]);
     let fields = parse_fields(args, if condition.is_some() { 4 } else { 3 }, NO_COUNT_TO_EXPIRE)?;
     Ok((condition.unwrap_or(Condition::None), fields))
 }
 
-pub(super) fn of_hgetex(args: Fields<'_>, now: UnixMs) -> Result<ValueArgs<'_>, CommandError> {
+pub(in crate::command) fn of_hgetex(args: Fields<'_>, now: UnixMs) -> Result<ValueArgs<'_>, CommandError> {
     let (expiry, fields_at) = match expiry_word(args[2], now) {
         Some((unit_ms, base)) => (Some(FieldExpiry::At(parse_expiry(args[3], unit_ms, base, "hgetex")?)), 4),
         None if args[2].eq_ignore_ascii_case(b"PERSIST") => (Some(FieldExpiry::Clear), 3),
@@ -24,7 +24,7 @@ pub(super) fn of_hgetex(args: Fields<'_>, now: UnixMs) -> Result<ValueArgs<'_>, 
     Ok(ValueArgs { fields: parse_fields(args, fields_at, NOT_POSITIVE)?, expiry, ..ValueArgs::default() })
 }
 
-pub(super) fn of_hsetex(args: Fields<'_>, now: UnixMs) -> Result<ValueArgs<'_>, CommandError> {
+pub(in crate::command) fn of_hsetex(args: Fields<'_>, now: UnixMs) -> Result<ValueArgs<'_>, CommandError> {
     let wrong_count = || arity_error("hsetex");
     let mut parsed = ValueArgs::default();
     let mut next = 2;

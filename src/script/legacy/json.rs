@@ -1,10 +1,10 @@
 //! `cjson.decode` for log entries below feature level 5. Its accepted input and errors differ slightly from Redis's.
 
-use super::{ESCAPED, LETTERS, translate};
 use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
+use crate::script::libraries::json::{ESCAPED, LETTERS, translate};
 use crate::script::vm::{Lua, Raise, Returned};
 
-pub(super) fn decode<'l>(lua: Lua<'l>, text: &'l [u8], options: JsonOptions) -> Returned {
+pub(in crate::script) fn decode<'l>(lua: Lua<'l>, text: &'l [u8], options: JsonOptions) -> Returned {
     let mut parser = Parser { lua, text, at: 0, string: Vec::new(), options };
     parser.value(1)?;
     if parser.peek().is_some() { Err(parser.expected("the end")) } else { Ok(1) }
