@@ -7,11 +7,14 @@ Each directory has a snapshot, and a log of random commands and scripts behind i
 other's results, so the final digest alone would miss most differences. Therefore a script follows each command, and
 appends a hash of the reply or of the touched keys to a list, the *trace*. A test names the first entry that differs.
 
+Levels 1 and 2 have no scripts, so their trace consists of copies of the touched keys.
+
 The variant "shards" also has transactions across shards, and a backup archive with the state at each of its marks.
 The variant "search" has no random commands, but search indexes, `hash-tag-prefixes` and an encrypted archive.
 """
 
 import io
+import itertools
 import json
 import secrets
 import shutil
@@ -37,7 +40,12 @@ EXTENSIONS = {"json": "json", "bf": "bloom"}
 TYPES = (*arguments.TYPES, *EXTENSIONS.values())
 # No random request names this database.
 TRACE_DB = 15
+COPY_PREFIX = b"copy "
 ROUNDS = 6
+# The first level with scripts, functions and users.
+SCRIPTS_LEVEL = 3
+# Only at that level does a standalone corpus have users, which the server saves in this file.
+USERS_FILE = "users.acl"
 # A request of a complicated command is seldom valid. Each command is tried until it has succeeded this often.
 SUCCESSES, ATTEMPTS_MAX = 2, 3000
 SETTINGS = {
@@ -116,28 +124,54 @@ PROGRAMS = {
 }
 
 
-def open_server(directory, variant):
+def level_of(server):
+    """Level 1 is older than the field."""
+    with server.client() as client:
+        return int(info(client).get("feature_level", 1))
+
+
+def newest_level(program=None):
+    """A standalone server works at the newest level of its build, which is the one under test by default."""
+    with tempfile.TemporaryDirectory(prefix="kvorum-corpus-") as work:
+        server = Server("kvorum", work)
+        server.program = program
+        with server:
+            return level_of(server)
+
+
+def keyspaces(path):
+    """Writes a configuration with a keyspace in each engine."""
+    rule = '[[keyspace]]\nname = "{0}"\ndatabase = 0\nprefix = "{0}."\nengine = "{0}"\n'
+    path.write_text("".join(rule.format(engine) for engine in ENGINES))
+    return path
+
+
+def open_server(directory, variant, has_scripts=True):
     """A server with the corpus's settings, not yet started."""
-    settings = dict(SETTINGS)
+    settings = {name: value for name, value in SETTINGS.items() if has_scripts or not name.startswith("script-")}
+    if (users := directory / USERS_FILE).exists():
+        settings["aclfile"] = users
     if variant in ("shards", "search"):
         settings["shards"] = 4
     if variant == "search":
         settings["hash-tag-prefixes"] = corpus_search.TAG_PREFIXES
     if variant not in ENGINES:
-        settings["config"] = directory.with_suffix(".toml")
-        database = "database = 0\n" if variant == "mixed" else ""
-        rule = '[[keyspace]]\nname = "{0}"\n{1}prefix = "{0}."\nengine = "{0}"\n'
-        settings["config"].write_text("".join(rule.format(engine, database) for engine in ENGINES))
+        settings["config"] = keyspaces(directory.with_suffix(".toml"))
     return Server("kvorum", directory, settings, variant if variant in ENGINES else "hash")
 
 
 def state(server):
     """What a replay has to reproduce, once no transaction is open."""
     with server.client(120) as client:
-        wait_until("open transactions are settled", lambda: info(client)["cross_shard_locked_slots"] == "0")
+        wait_until("open transactions are settled", lambda: info(client).get("cross_shard_locked_slots", "0") == "0")
         client.call("SELECT", TRACE_DB)
-        lists = client.pipeline([("LRANGE", key, 0, -1) for key in sorted(client.call("KEYS", "*"))])
-        trace = [entry.decode(errors="replace") for entries in lists for entry in entries]
+        keys = sorted(client.call("KEYS", "*"))
+        if all(key.startswith(COPY_PREFIX) for key in keys):
+            digests = client.pipeline([("DEBUG", "DIGEST-VALUE", key) for key in keys])
+            trace = [f"{text(key)} {text(digest)[:8]}" for key, (digest,) in zip(keys, digests, strict=True)]
+        else:
+            lists = client.pipeline([("LRANGE", key, 0, -1) for key in keys])
+            trace = [entry.decode(errors="replace") for entries in lists for entry in entries]
         return {"digest": text(client.call("DEBUG", "DIGEST")), "trace": trace}
 
 
@@ -150,6 +184,7 @@ class Requests(arguments.Requests):
 
     # A reply of BF.SCANDUMP.
     chunk = (1, b"")
+    stores_distances = True
 
     def key(self, group=""):
         if group in EXTENSIONS.values() and self.chance.random() < 0.9:
@@ -158,6 +193,12 @@ class Requests(arguments.Requests):
         if group == "generic" and self.chance.random() < 0.2:
             return self.key(self.chance.choice(list(EXTENSIONS.values())))
         return super().key(group)
+
+    def request(self, name, documentation):
+        words = super().request(name, documentation)
+        if not self.stores_distances and any(word in (b"STOREDIST", "STOREDIST") for word in words):
+            return self.request(name, documentation)
+        return words
 
     def fill(self, kind):
         if kind not in EXTENSIONS.values():
@@ -202,9 +243,14 @@ class Writer:
             for name in sorted(self.docs)
             if self.flags[name] & {"write", "readonly"} and not name.startswith((*LEFT_OUT, "object|", "memory|"))
         ]
-        client.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+        groups = {text(docs[b"group"]) for docs in self.docs.values()}
+        self.types = [kind for kind in TYPES if kind in groups]
+        self.load_scripts()
+
+    def load_scripts(self):
+        self.client.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         for script in SCRIPTS:
-            client.call("SCRIPT", "LOAD", script)
+            self.client.call("SCRIPT", "LOAD", script)
 
     def fill(self, kind):
         commands = self.requests.fill(kind)
@@ -246,7 +292,7 @@ class Writer:
         for _ in range(count):
             for position, case in enumerate(self.chance.sample(list(successes), len(successes))):
                 if position % 6 == 0:
-                    self.fill(self.chance.choice(TYPES))
+                    self.fill(self.chance.choice(self.types))
                 successes[case] += self.send(*case)
         return successes
 
@@ -275,12 +321,31 @@ class Writer:
 
     def persist(self):
         """Removes all expiry times, so that the digest is the same on any day."""
-        for database in range(TRACE_DB):
+        for database in range(TRACE_DB + 1):
             self.client.call("SELECT", database)
             for key in self.client.call("KEYS", "*"):
                 self.client.call("PERSIST", key)
                 if self.client.call("TYPE", key) == "hash" and (fields := self.client.call("HKEYS", key)):
                     self.client.call("HPERSIST", key, "FIELDS", len(fields), *fields)
+
+
+class CopyWriter(Writer):
+    """Sends requests to a release without scripts."""
+
+    numbers = itertools.count()
+
+    def load_scripts(self):
+        pass
+
+    def programs(self):
+        pass
+
+    def cases(self):
+        return [(name, False) for name in self.names if "write" in self.flags[name]]
+
+    def observe(self, keys, label):
+        for key in keys:
+            self.client.pipeline([("COPY", key, COPY_PREFIX + f"{next(self.numbers):05} {label}".encode(), "DB", TRACE_DB)])
 
 
 class ShardWriter(Writer):
@@ -337,22 +402,32 @@ def keep_shards(directory):
 
 def write(directory, variant):
     """Fills a data directory. Returns the feature level and the state."""
-    server, requests = open_server(directory, variant), Requests(f"corpus {variant}", free_port())
+    level, requests = newest_level(), Requests(f"corpus {variant}", free_port())
+    has_scripts = level >= SCRIPTS_LEVEL
+    # At level 1, the last bits of a distance depend on the machine.
+    requests.stores_distances = level > 1
+    if level == SCRIPTS_LEVEL:
+        directory.mkdir()
+        (directory / USERS_FILE).touch()
+    server, make_writer = open_server(directory, variant, has_scripts), Writer if has_scripts else CopyWriter
     with server, server.client(120) as client:
-        Writer(client, requests).rounds(1)
+        make_writer(client, requests).rounds(1)
+        if "aclfile" in server.settings:
+            client.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read")
+            client.call("ACL", "SAVE")
         client.call("DEBUG", "RELOAD")
         assert server.stop() == 0
     put_back = keep_shards(directory)
     with server, server.client(120) as client:
-        writer = Writer(client, requests)
+        writer = make_writer(client, requests)
         writer.rounds(1)
         # With several engines a script may flush only one of them.
-        if variant != "mixed":
+        if has_scripts and variant != "mixed":
             client.call("EVAL", PRELUDE + PROGRAMS["flushall"], 0)
         writer.cover(writer.rounds(ROUNDS), variant)
         writer.programs()
         writer.persist()
-        level, expected = info(client)["feature_level"], state(server)
+        expected = state(server)
     put_back()
     return level, expected
 
@@ -453,13 +528,18 @@ def write_search(directory):
         return level, {**marks["image"], "marks": marks, "slots": corpus_search.slots(cluster.nodes[0])}
 
 
+def is_left_out(name):
+    """Diagnostics, and what identifies the machine."""
+    return name in ("server.log", "BOOT", "MOUNT", "clock", "dump.rdb") or name.startswith("LOG")
+
+
 def pack(directory, expected, path):
     def anonymous(member):
-        """Leaves out diagnostics and what identifies the machine."""
-        name = Path(member.name).name
-        is_left_out = name in ("server.log", "BOOT", "MOUNT", "clock", "dump.rdb") or name.startswith("LOG")
-        return None if is_left_out else member.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
+        return None if is_left_out(Path(member.name).name) else member.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
 
+    for file in directory.rglob("*"):
+        if file.is_file() and not is_left_out(file.name):
+            assert bytes(directory) not in file.read_bytes(), f"{file} names its own directory"
     with tarfile.open(path, "w:xz", preset=9) as archive:
         archive.add(directory, "data", filter=anonymous)
         if "marks" in expected:
@@ -475,15 +555,21 @@ def fixture(level, variant):
     return FIXTURES / f"corpus-level{level}-{variant}.tar.xz"
 
 
+def new_fixture(level, variant):
+    if (path := fixture(level, variant)).exists():
+        raise SystemExit(f"{path} exists; the corpus of a release is never replaced")
+    return path
+
+
 def unpack(path, directory):
     """Returns the expected state."""
     shutil.unpack_archive(path, directory)
     return json.loads((directory / "expected.json").read_text())
 
 
-def replay(directory, variant):
+def replay(directory, variant, has_scripts=True):
     """The state to which the build under test replays an unpacked corpus."""
-    with open_server(directory / "data", variant) as server:
+    with open_server(directory / "data", variant, has_scripts) as server:
         return search_state(server) if variant == "search" else state(server)
 
 
@@ -493,11 +579,11 @@ def main():
             written, replayed, packed = (Path(work) / name for name in ("written", "replayed", "corpus.tar.xz"))
             own_writer = {"shards": write_shards, "search": write_search}.get(variant)
             level, expected = own_writer(written) if own_writer else write(written, variant)
-            if (path := fixture(level, variant)).exists():
-                raise SystemExit(f"{path} exists; the corpus of a release is never replaced")
+            path = new_fixture(level, variant)
             pack(written, expected, packed)
             unpack(packed, replayed)
-            assert replay(replayed, variant).items() <= expected.items(), f"the build replays its own {variant} wrongly"
+            found = replay(replayed, variant, int(level) >= SCRIPTS_LEVEL)
+            assert found.items() <= expected.items(), f"the build replays its own {variant} wrongly"
             shutil.move(packed, path)
             print(f"{path.name}: {len(expected['trace'])} traced results, {path.stat().st_size // 1024} KiB")
 

@@ -1,11 +1,12 @@
-"""A loaded cluster is upgraded node by node from each earlier release. `make upgrade` builds those and runs this."""
+"""Upgrades of a loaded cluster from the releases' own binaries. `make upgrade` builds those and runs this.
+
+The last release is upgraded node by node. For an earlier one, all nodes are stopped.
+"""
 
 import itertools
 import json
 import re
 import subprocess
-import time
-from contextlib import nullcontext
 from random import Random
 
 import pytest
@@ -14,19 +15,17 @@ from atomicity.load import Load, Workload
 from atomicity.session import Session
 from backups import Archive, kvorum
 from cluster_settings import ENCODINGS, key_of_each_shard, set_all, shown, values, without_effect
-from harness import ROOT, ReplyError, Violation, wait_until
+from corpus import level_of, newest_level
+from harness import ROOT, Violation, wait_until
 from programs import released_program
 from recording import Recorder, Terms, check_all, check_histories, two_engines
-from upgrading import FENCE_LEVEL, level
 
-RELEASES = re.search(r"^RELEASES := (.+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1].split()
+LAST_RELEASE = re.search(r"^RELEASES := .*?(\w+)$", (ROOT / "Makefile").read_text(), re.MULTILINE)[1]
+# The commit of each earlier release, and the engine with which it is tested.
+EARLIER = {"0.5.0": ("e482f425", "btree"), "0.6.0": ("99a7d003", "lsm"), "0.7.0": ("ef2a18c1", "hash")}
 LIBRARY = "#!lua name=jobs\nredis.register_function('size', function(keys) return redis.call('llen', keys[1]) end)"
-# Stores the order of a table with long keys, which depends on the level of the log entry.
-ORDER_OF_PAIRS = """
-local seen, order = {}, {}
-for i = 1, 40 do seen[string.rep('x', 100) .. i .. string.rep('y', 100)] = i end
-for _, i in pairs(seen) do order[#order + 1] = i end
-return redis.call('rpush', KEYS[1], table.concat(order, ' '))"""
+# Its write stays up to level 8, and is undone from level 9.
+OVER_ITS_LIMIT = "redis.call('incr', KEYS[1]) while true do end"
 # In a database of their own, apart from the keys of the recorded clients.
 VALUES = [
     command
@@ -40,17 +39,8 @@ VALUES = [
         ("XADD", f"stream:{n}", "*", "field", n),
     )
 ]
-# Commands by the level that brought them.
-COMMANDS = {
-    5: [("JSON.SET", "document", "$", "[1]"), ("BF.ADD", "filter", "item")],
-    6: [("FT.CREATE", "notes", "PREFIX", 1, "note:", "SCHEMA", "text", "TEXT")],
-    7: [("CONFIG", "SET", "search-timeout", 6000)],
-    8: [("CLUSTER", "UNSET", "stream-idmp-maxsize")],
-}
 # Settings that are changed through the release, and through the new build in the mixed cluster.
 SET_BEFORE, SET_MIXED = ({name: ENCODINGS[name]} for name in ("zset-max-listpack-value", "hll-sparse-max-bytes"))
-# The first level with JSON, Bloom filters, transactions across shards and backups.
-TRANSACTIONS_LEVEL = 5
 SEARCH_LEVEL = 6
 
 pytestmark = pytest.mark.slow
@@ -90,11 +80,6 @@ class Documents(Workload):
             raise Violation("the filter lacks a number that the documents have")
 
 
-@pytest.fixture(params=RELEASES)
-def released(request):
-    return released_program(request.param)
-
-
 def digests_of_values(node):
     with node.client() as client:
         client.call("SELECT", 1)
@@ -113,134 +98,193 @@ def check_search(node):
     assert found == [20, *(b"product:%d" % price for price in range(10, 30))]
 
 
-def newest_level(server, program):
-    """A standalone server works at the newest level of its build."""
-    node = server(start=False)
-    node.program = program
-    with node:
-        return level(node)
+class Upgrade:
+    """A release's cluster with data, a backup archive and a load, and the checks of all three."""
 
+    def __init__(self, tmp_path, cluster, server, commit, engine):
+        self.released, self.server, self.engine = released_program(commit), server, engine
+        self.old_level, self.new_level = newest_level(self.released), newest_level()
+        self.archive, self.bank, self.documents = Archive(tmp_path), Bank("upgrade"), Documents("upgrade")
+        # For each mark, how many numbers were acknowledged before it.
+        self.marks = {}
+        settings = {"enable-debug-command": "yes", "config": two_engines(tmp_path, engine), "snapshot-log-bytes": "1mb"}
+        self.cluster = cluster(shards=4, settings=settings | self.archive.settings, engine=engine, start=False)
+        self.nodes = self.cluster.nodes
+        for node in self.nodes:
+            node.program = self.released
+            node.start()
+        self.released_cli("cluster", "create", "--nodes", ",".join(self.cluster.addresses()), "--shards", 4)
+        self.cluster.wait_healthy()
+        self.wait_for_level(self.old_level)
+        self.fill(self.nodes[0])
+        self.load = Load(self.nodes, [self.bank, self.documents], seed=1)
 
-def test_node_by_node(tmp_path, cluster, server, engine, released):
-    old_level, new_level = newest_level(server, released), newest_level(server, None)
-    has_transactions, has_search = old_level >= TRANSACTIONS_LEVEL, old_level >= SEARCH_LEVEL
-    archive, bank, documents = Archive(tmp_path), Bank("upgrade"), Documents("upgrade")
-    # For each mark, how many numbers were acknowledged before it.
-    marks = {}
-    settings = {"enable-debug-command": "yes", "config": two_engines(tmp_path, engine), "snapshot-log-bytes": "1mb"}
-    if has_transactions:
-        settings |= archive.settings
-    made = cluster(shards=4, settings=settings, engine=engine, start=False)
-    first, second, third = made.nodes
-    for node in made.nodes:
-        node.program = released
-    made.start().wait_healthy()
-    assert level(first) == old_level
-    with first.client() as client:
-        for command in [("SELECT", 1), *VALUES, ("FUNCTION", "LOAD", LIBRARY), ("ACL", "SETUSER", "app", "on", ">secret")]:
-            client.call(*command)
-    if has_search:
-        index_products(first)
-    set_all(first, SET_BEFORE)
-    digests = digests_of_values(first)
-    load = Load(made.nodes, [bank, documents], seed=1) if has_transactions else None
+    def released_cli(self, *arguments):
+        subprocess.run([self.released, *map(str, arguments)], check=True, timeout=300)
 
-    def work():
-        made.wait_healthy(lag=10_000)
-        for node in made.nodes:
-            wait_until("a script runs", lambda node=node: node.call("EVAL", ORDER_OF_PAIRS, 1, "orders"))
+    def fill(self, node):
+        with node.client() as client:
+            for command in [("SELECT", 1), *VALUES, ("FUNCTION", "LOAD", LIBRARY), ("ACL", "SETUSER", "app", "on", ">secret")]:
+                client.call(*command)
+        if self.old_level >= SEARCH_LEVEL:
+            index_products(node)
+        set_all(node, SET_BEFORE)
+        self.digests = digests_of_values(node)
+
+    def wait_for_level(self, level):
+        wait_until(f"the level is {level}", lambda: all(level_of(node) == level for node in self.nodes))
+
+    def work(self):
+        self.cluster.wait_healthy(lag=10_000)
+        for node in self.nodes:
+            wait_until("a script runs", lambda node=node: node.call("EVAL", "return redis.call('rpush', KEYS[1], 1)", 1, "jobs"))
             node.call("BGREWRITEAOF")
-            if has_search:
+            if self.old_level >= SEARCH_LEVEL:
                 check_search(node)
-        time.sleep(1)
-        if has_transactions:
-            load.wait_for_successes(3)
+        self.load.wait_for_successes(3)
 
-    def mark(name):
-        if has_transactions:
-            marks[name] = len(documents.acknowledged)
-            wait_until(f"the mark '{name}' is restorable", lambda: archive.mark(first, name))
+    def mark(self, name):
+        self.marks[name] = len(self.documents.acknowledged)
+        wait_until(f"the mark '{name}' is restorable", lambda: self.archive.mark(self.nodes[0], name))
 
-    def restart(node, program):
+    def restart(self, node, program):
         assert node.stop() == 0
         node.program = program
         node.start()
-        work()
+        self.work()
 
-    def upgrade():
-        work()
-        mark("released")
+    def check(self, changed_settings):
+        """Checks the nodes and each mark, once the load has ended."""
+        self.load.finish()
+        assert len(self.archive.list()["chains"]) == 1, "the archive has a gap"
+        for name, count in self.marks.items():
+            with self.server({"enable-debug-command": "yes"}, self.engine, start=False) as target:
+                self.archive.restore(target, "--mark", name)
+                self.check_data(target, count)
+        for node in self.nodes:
+            self.check_data(node)
+            assert wait_until("the function runs", lambda node=node: node.call("FCALL", "size", 1, "jobs"))
+            assert shown(node, changed_settings) == values(changed_settings)
+            assert not without_effect(node, changed_settings, key_of_each_shard(node))
+            assert node.call("AUTH", "app", "secret") == "OK"
+            assert "panicked" not in node.log_path.read_text()
+        self.cluster.check_replicas()
+        wait_until("the cluster is healthy", lambda: self.cluster.status()["healthy"])
+
+    def check_data(self, node, count=None):
+        session = Session([node], Random(1))
+        self.bank.check(session)
+        self.documents.check(session, count)
+        # DEBUG does not wait for a leader, and leaders may still be returning to their nodes.
+        assert wait_until("the values can be read", lambda: digests_of_values(node)) == self.digests
+        if self.old_level >= SEARCH_LEVEL:
+            check_search(node)
+
+    def check_release_is_locked_out(self):
+        node = self.nodes[-1]
+        assert node.stop() == 0
+        node.program = self.released
+        with pytest.raises(RuntimeError, match="feature level"):
+            node.start()
+
+
+@pytest.fixture(params=EARLIER)
+def earlier(request, tmp_path, cluster, server):
+    return Upgrade(tmp_path, cluster, server, *EARLIER[request.param])
+
+
+def keeps_the_write_of_an_aborted_script(node):
+    node.call("CONFIG", "SET", "script-max-steps", 1_000_000)
+    with node.client() as client:
+        _, aborted, kept = client.pipeline([("DEL", "aborted"), ("EVAL", OVER_ITS_LIMIT, 1, "aborted"), ("EXISTS", "aborted")])
+    assert "script-max-steps" in str(aborted)
+    return bool(kept)
+
+
+def test_node_by_node(tmp_path, cluster, server, engine):
+    upgrade = Upgrade(tmp_path, cluster, server, LAST_RELEASE, engine)
+    made, archive = upgrade.cluster, upgrade.archive
+    first, second, third = made.nodes
+
+    def roll():
+        upgrade.work()
+        upgrade.mark("released")
         # Until the last node is upgraded, each can go back. Slots migrate between the two builds meanwhile.
-        restart(first, None)
-        restart(second, None)
+        upgrade.restart(first, None)
+        upgrade.restart(second, None)
         made.cli("shards", 5, "--node", first.address)
-        if has_transactions:
-            kvorum("backup", "now", "--node", second.address)
-        restart(first, released)
-        restart(first, None)
+        kvorum("backup", "now", "--node", second.address)
+        upgrade.restart(first, upgrade.released)
+        upgrade.restart(first, None)
         set_all(first, SET_MIXED)
         assert not without_effect(third, SET_MIXED, key_of_each_shard(first))
-        mark("mixed")
-        assert [level(node) for node in made.nodes] == [old_level] * 3
-        assert len(set(first.call("LRANGE", "orders", 0, -1))) == 1, "a new build ran an old level's script its own way"
-        assert bool(first.call("MODULE", "LIST")) == has_transactions
-        new_commands = [command for since in COMMANDS if since > old_level for command in COMMANDS[since]]
-        for command in new_commands:
-            with pytest.raises(ReplyError, match="feature level"):
-                first.call(*command)
-        if has_transactions:
-            # After a rollback, the release has to read what the new build has archived.
-            verify = [released, "backup", "verify", archive.url, "--replay", "--work-dir", archive.work_dir]
-            subprocess.run(verify, check=True, timeout=300)
-        restart(third, None)
-        wait_until("the level rises", lambda: all(level(node) == new_level for node in made.nodes))
-        work()
-        for command in new_commands:
-            assert first.call(*command)
+        upgrade.mark("mixed")
+        assert [level_of(node) for node in made.nodes] == [upgrade.old_level] * 3
+        assert keeps_the_write_of_an_aborted_script(first), "a new build ran an old level's script its own way"
+        # After a rollback, the release has to read what the new build has archived.
+        upgrade.released_cli("backup", "verify", archive.url, "--replay", "--work-dir", archive.work_dir)
+        upgrade.restart(third, None)
+        upgrade.wait_for_level(upgrade.new_level)
+        upgrade.work()
+        assert not keeps_the_write_of_an_aborted_script(first)
         # A log with entries of both levels is replayed.
         second.kill()
         second.start()
-        work()
-        mark("upgraded")
+        upgrade.work()
+        upgrade.mark("upgraded")
 
-    recorder = Recorder(made.nodes, seed=1, think_s=0.01, knows_time=True, expects_fence=old_level >= FENCE_LEVEL)
+    recorder = Recorder(made.nodes, seed=1, think_s=0.01, knows_time=True, expects_fence=True)
     terms = Terms(made.nodes)
     terms.start()
     recorder.start()
     try:
-        with load or nullcontext():
-            upgrade()
+        with upgrade.load:
+            roll()
     finally:
         recorder.finish()
         terms.done.set()
 
-    if has_transactions:
-        load.finish()
-        assert len(archive.list()["chains"]) == 1, "the archive has a gap"
-    for name, count in marks.items():
-        with server({"enable-debug-command": "yes"}, engine, start=False) as target:
-            archive.restore(target, "--mark", name)
-            session = Session([target], Random(1))
-            bank.check(session)
-            documents.check(session, count)
-            assert digests_of_values(target) == digests, name
-            if has_search:
-                check_search(target)
+    upgrade.check(SET_BEFORE | SET_MIXED)
     assert len(recorder.acknowledged) > 100, "there was no load"
     (histories := tmp_path / "histories").mkdir()
     check_all(made, recorder, terms, histories / "upgrade.jsonl")
     assert check_histories(histories) == 0
-    for node in made.nodes:
-        # DEBUG does not wait for a leader, and leaders may still be returning to their nodes.
-        assert wait_until("the values can be read", lambda node=node: digests_of_values(node)) == digests
-        assert node.call("FCALL", "size", 1, "orders") >= 24
-        assert shown(node, changed := SET_BEFORE | SET_MIXED) == values(changed)
-        assert not without_effect(node, changed, key_of_each_shard(node))
-        assert node.call("AUTH", "app", "secret") == "OK"
-        assert "panicked" not in node.log_path.read_text()
-    wait_until("the cluster is healthy", lambda: made.status()["healthy"])
+    upgrade.check_release_is_locked_out()
 
-    assert third.stop() == 0
-    third.program = released
-    with pytest.raises(RuntimeError, match="feature level"):
-        third.start()
+
+def test_all_nodes_together(earlier):
+    with earlier.load:
+        earlier.work()
+        earlier.mark("released")
+        earlier.work()
+        for node in earlier.nodes:
+            assert node.stop() == 0
+        for node in earlier.nodes:
+            node.program = None
+            node.launch()
+        earlier.wait_for_level(earlier.new_level)
+        earlier.work()
+        earlier.mark("upgraded")
+    earlier.check(SET_BEFORE)
+    earlier.check_release_is_locked_out()
+
+
+def test_a_mixed_cluster_is_refused(earlier):
+    node = earlier.nodes[-1]
+    with earlier.load:
+        earlier.work()
+        assert node.stop() == 0
+        version = (node.directory / "VERSION").read_text()
+        node.log_path.unlink()
+        node.program = None
+        node.launch()
+        assert node.process.wait(120) != 0
+        assert "stop all nodes" in node.log_tail(3)
+        assert (node.directory / "VERSION").read_text() == version
+
+        node.program = earlier.released
+        node.start()
+        earlier.work()
+        earlier.mark("refused")
+    assert [level_of(node) for node in earlier.nodes] == [earlier.old_level] * 3
+    earlier.check(SET_BEFORE)
