@@ -20,6 +20,10 @@ struct Node {
 }
 
 async fn open(dir: &Path, rules: KeyspaceRules) -> Node {
+    open_with_encoding(dir, rules, EncodingSettings::default()).await
+}
+
+async fn open_with_encoding(dir: &Path, rules: KeyspaceRules, encoding: EncodingSettings) -> Node {
     let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(FsyncPolicy::EverySec) };
     let log = SharedLog::open(&dir.join("log"), options).expect("the log opens");
     let shard = Shard::open(ShardOptions {
@@ -29,7 +33,7 @@ async fn open(dir: &Path, rules: KeyspaceRules) -> Node {
         dir: dir.join("shard-1"),
         log: Arc::clone(&log),
         rules: Arc::new(rules),
-        encoding: EncodingSettings::default(),
+        encoding,
         rows: Default::default(),
         shared: Shared {
             databases: 16,
@@ -655,10 +659,12 @@ async fn how_long_strings_may_get_is_in_the_log() {
 async fn thresholds_of_encodings_are_in_the_log() {
     for engine in EngineKind::ALL {
         let dir = tempfile::tempdir().expect("a directory");
-        let node = open(dir.path(), one_engine(engine)).await;
+        let mut encoding = EncodingSettings::default();
         for name in ["set-max-intset-entries", "set-max-listpack-entries"] {
-            assert!(node.shard.replicate_setting(name, "0").await);
+            encoding.set(name.as_bytes(), b"0");
         }
+        let node = open_with_encoding(dir.path(), one_engine(engine), encoding).await;
+        node.run(0, &[&["SET", "first", "entry"]]).await;
         node.shard.snapshot().await.expect("a snapshot");
         let mut add = vec!["SADD", "s"];
         add.extend(["5", "3", "9", "1", "7", "2", "8", "4", "6"]);

@@ -184,27 +184,16 @@ impl Member {
         Ok(move |answer| wire::Ballot { standing, accepts_loss, answer })
     }
 
-    /// Handles a vote request from an older version. That version counts all votes alike, so untrusted voters refuse.
-    async fn vote(self: Arc<Self>, incoming: Incoming) -> Answer {
+    /// Answers `ask_to_lead`, which is sent as a pre-vote for term 0. Only a refusal matters to the caller.
+    async fn confirm_can_lead(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         if let Some(why) = self.votes.refusal() {
             return Err(why.to_owned());
         }
-        Ok(wire::vote_answer(&self.decide(request).await?).into())
-    }
-
-    async fn pre_vote(self: Arc<Self>, incoming: Incoming) -> Answer {
-        let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
-        if let Some(why) = self.votes.refusal() {
-            return Err(why.to_owned());
+        if self.gate.unfit.load(Acquire) {
+            return Err(UNFIT.to_owned());
         }
-        // Here term 0 asks whether this replica can lead (`ask_to_lead`). An unfit replica still votes in other terms.
-        if request.vote.leader_id.term == 0 {
-            if self.gate.unfit.load(Acquire) {
-                return Err(UNFIT.to_owned());
-            }
-            self.check_majority_reachable().await?;
-        }
+        self.check_majority_reachable().await?;
         let answer = self.pre_decide(request).await?;
         Ok(wire::vote_answer(&answer).into())
     }
@@ -289,8 +278,7 @@ impl Registry {
             bus.serve_batched(services::HEARTBEAT, registry.handler(Member::append));
             bus.serve(services::BALLOT, registry.handler(Member::ballot));
             bus.serve(services::PRE_BALLOT, registry.handler(Member::pre_ballot));
-            bus.serve(services::VOTE, registry.handler(Member::vote));
-            bus.serve(services::PRE_VOTE, registry.handler(Member::pre_vote));
+            bus.serve(services::PRE_VOTE, registry.handler(Member::confirm_can_lead));
             bus.serve(services::TRANSFER_LEADER, registry.handler(Member::transfer_leader));
             bus.serve(services::SNAPSHOT, registry.handler(Member::receive_snapshot));
             bus.serve(services::READ_INDEX, registry.handler(Member::read_index));

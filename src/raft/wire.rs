@@ -11,7 +11,7 @@
 //! append answer     version u8 = 1 | code u8
 //!                   code 0 success | 1 conflict | 2 higher vote: vote
 //! vote request      version u8 = 1 | vote | option log id: last | transfer u8
-//!                   transfer 0 none | 1 by an unnamed leader | 2 by this leader: vote (since level 7)
+//!                   transfer 0 none | 1 by an unnamed leader | 2 by this leader: vote
 //! vote answer       version u8 = 1 | vote | granted u8 | option log id: last
 //! ballot            version u8 = 1 | standing u8: 0 whole, 1 cut, 2 unknown | accepts loss u8 | vote answer
 //! transfer request  version u8 = 1 | vote | to node u64 | option log id: last
@@ -37,7 +37,6 @@ use super::tally::Standing;
 use super::types::{Entry, EntryPayload, LogId, Payload, TypeConfig, Vote};
 use crate::bus::Body;
 use crate::codec::{DecodeError, Reader};
-use crate::level::Level;
 
 pub(super) type Append = AppendEntriesRequest<TypeConfig>;
 pub(super) type AppendAnswer = AppendResult<TypeConfig>;
@@ -156,16 +155,11 @@ pub(super) fn read_append_answer(
 }
 
 pub(super) fn vote(request: &VoteCall) -> Vec<u8> {
-    vote_at(request, Level::in_force())
-}
-
-pub(super) fn vote_at(request: &VoteCall, level: Level) -> Vec<u8> {
     let mut out = vec![VERSION];
     put_vote(&mut out, &request.vote);
     put_optional_log_id(&mut out, request.last_log_id.as_ref());
     match &request.leadership_transfer_from {
         None => out.push(0),
-        Some(_) if level < Level::NAMED_TRANSFERS => out.push(1),
         Some(leader) => {
             out.push(2);
             put_vote(&mut out, leader);
@@ -180,8 +174,8 @@ pub(super) fn read_vote(bytes: &[u8], own: Option<Vote>) -> Result<VoteCall, Dec
     let mut request = VoteCall::new(codec::vote(&mut reader)?, optional_log_id(&mut reader)?);
     request.leadership_transfer_from = match reader.u8()? {
         0 => None,
-        // The request does not say which leader started the transfer. Its target runs for the next term, so only the
-        // leader of the term before the candidate's can have authorised it.
+        // Release 0.8.0 sends this until it has read its metadata. The request does not say which leader started the
+        // transfer. Its target runs for the next term, so only the leader of the term before can have authorised it.
         1 => own.filter(|own| own.committed && own.leader_id.term + 1 == request.vote.leader_id.term),
         2 => Some(codec::vote(&mut reader)?),
         _ => return Err(reader.error("unknown kind of leadership transfer")),
@@ -198,7 +192,7 @@ pub(super) fn vote_answer(answer: &VoteAnswer) -> Vec<u8> {
     out
 }
 
-pub(super) fn read_vote_answer(bytes: &[u8]) -> Result<VoteAnswer, DecodeError> {
+fn read_vote_answer(bytes: &[u8]) -> Result<VoteAnswer, DecodeError> {
     let mut reader = versioned(bytes)?;
     let (vote, granted) = (codec::vote(&mut reader)?, reader.flag()?);
     let answer = VoteAnswer::new(vote, optional_log_id(&mut reader)?, granted);
@@ -446,7 +440,7 @@ mod tests {
         }
         assert!(read_append_answer(&[VERSION, 1], None, None).is_err(), "nothing precedes the first entry");
         let call = VoteCall { leadership_transfer_from: Some(a_vote()), ..VoteCall::new(a_vote(), Some(log_id(8))) };
-        let bytes = Bytes::from(vote_at(&call, Level::NAMED_TRANSFERS));
+        let bytes = Bytes::from(vote(&call));
         assert_eq!(read_vote(&bytes, None), Ok(call));
         every_cut_is_an_error(&bytes, |bytes| read_vote(bytes, None));
         let answer = VoteAnswer::new(a_vote(), None, true);
@@ -470,13 +464,10 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_of_level_6_counts_only_against_the_leader_of_the_term_before() {
+    fn an_unnamed_transfer_counts_only_against_the_leader_of_the_term_before() {
         let vote = |term, committed| Vote { leader_id: LeaderId { term, node_id: 2 }, committed };
-        let plain = VoteCall::new(vote(4, false), None);
-        let bytes = vote_at(&VoteCall { leadership_transfer_from: Some(vote(3, true)), ..plain.clone() }, Level(6));
-        let mut released = vote_at(&plain, Level(6));
-        *released.last_mut().unwrap() = 1;
-        assert_eq!(bytes, released);
+        let mut bytes = super::vote(&VoteCall::new(vote(4, false), None));
+        *bytes.last_mut().unwrap() = 1;
         let from = |own| read_vote(&bytes, own).unwrap().leadership_transfer_from;
         assert_eq!(from(Some(vote(3, true))), Some(vote(3, true)));
         assert_eq!([None, Some(vote(2, true)), Some(vote(3, false)), Some(vote(4, true))].map(from), [None; 4]);

@@ -188,19 +188,6 @@ pub fn decode_waiters(value: &[u8]) -> StorageResult<(Vec<u64>, Records<'_>)> {
     Ok((points, Records::over(reader.take_rest())))
 }
 
-/// Removes the guard records from an entry that this process encoded.
-pub fn remove_guards(entry: &mut Vec<u8>) {
-    let all = entry.split_off(HEADER_BYTES);
-    let (mut records, mut args, mut start) = (Records::over(&all), Vec::new(), 0);
-    while let Some(record) = records.next(&mut args).expect("it was encoded here") {
-        let end = all.len() - records.remaining_bytes();
-        if !matches!(record, Record::Guard(_)) {
-            entry.extend_from_slice(&all[start..end]);
-        }
-        start = end;
-    }
-}
-
 pub fn settings_of(entry: &[u8], mut visit: impl FnMut(&[u8], &[u8])) -> StorageResult<()> {
     let mut rest = entry.get(HEADER_BYTES..).unwrap_or_default();
     while let Some((&tag, behind)) = rest.split_first() {

@@ -52,7 +52,7 @@ impl Scratch {
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
         reply: &mut Reply<'_>,
     ) -> StorageResult<Vec<Notification>> {
-        let (now, level, start) = (self.now, Level::in_force().max(Level::TRANSACTIONS), reply.len());
+        let (now, level, start) = (self.now, Level::in_force(), reply.len());
         let (result, notifications) = match spec.handler {
             Handler::Write(handler) => {
                 let mut rng = Rng::new(0);

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::apply::Machine;
+use super::events::key_events::KeyEvent;
 use super::*;
 use crate::command::find;
-use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{LogOptions, StateMachine};
 use crate::resp::Protocol;
 use crate::stats::planted::Bug;
-use crate::storage::{EngineKind, KeyspaceRules};
+use crate::storage::{Address, EngineKind, KeyspaceRules, Object};
 use crate::types::eviction::{Order, Policy};
 use crate::types::{Db, UnixMs};
 
@@ -168,7 +168,7 @@ async fn a_shard_that_has_stopped_writes_no_rows() {
         let engine = store.engine_of_kind_mut(EngineKind::Lsm).expect("it is open");
         for number in 0..20_000 {
             let key = format!("key:{number}").into_bytes();
-            let at = crate::storage::Address::new(Db(0), &key);
+            let at = Address::new(Db(0), &key);
             engine.set_string(at, b"v", crate::storage::Expiry::Clear, UnixMs(0)).unwrap();
         }
         engine.flush_db(Db(0)).unwrap();
@@ -232,13 +232,9 @@ async fn nothing_is_popped_for_who_has_left() {
     };
     let pushed = {
         let _reader = shard.store.read();
-        // Reach the limit of entries in flight, so that the following commands share one entry.
-        for _ in 0..PROPOSALS_IN_FLIGHT_MAX {
-            submit(&[b"SET", b"k", b"v"]);
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        // LPUSHX pushes nothing, but a speculative pop follows it. The client leaves before either is executed.
+        // LPUSHX pushes nothing, but its entry carries the pop. The client leaves before that entry is applied.
         submit(&[b"LPUSHX", b"q", b"v"]);
+        std::thread::sleep(Duration::from_millis(50));
         call_off.call_off();
         std::thread::sleep(Duration::from_millis(50));
         submit(&[b"RPUSH", b"q", b"job"])
@@ -271,9 +267,12 @@ async fn who_waits_for_a_key_hears_that_something_may_have_been_popped() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // Stop the proposer, so that the push and its speculative pop stay in the queue.
+    // Stop the proposer, so that the client's pop stays in the queue.
     shard.lifecycle.end_tasks().await;
-    shard.submit(&write(&[b"RPUSH", b"q", b"v"]), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
+    let (at, list) = (Address::new(Db(0), b"q"), Object::List(vec![b"v".to_vec()]));
+    shard.store.write().engine_mut(at.db, at.key).put_object(at, list, None).unwrap();
+    shard.events.tell(KeyEvent::Changed(at.db, at.key));
+    shard.serve_changed();
     drop(shard.queue.drain_waiting());
     let blocked = tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("it is told").unwrap();
     let Blocked::Served(replies) = blocked else { panic!("{blocked:?}") };

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Peer, RpcError, rpc_error};
 use crate::bus::{BusError, services};
 use crate::raft::peers::{DAMAGED, Member, Registry};
-use crate::raft::tally::{Election, Standing, Tally, Word};
+use crate::raft::tally::{Election, Tally, Word};
 use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
 use crate::types::NodeId;
@@ -21,18 +21,14 @@ use crate::types::NodeId;
 /// The longest backoff, in maximum election timeouts.
 const BACKOFF_MAX_TIMEOUTS: u32 = 8;
 
-/// The bus services and the tally for one kind of request: votes or pre-votes.
+/// The bus service and the tally for one kind of request: votes or pre-votes.
 pub(super) struct VoteKind {
     service: u8,
-    /// The fallback service for older nodes that lack `service`.
-    older: u8,
     tally: fn(&Member) -> &Tally,
 }
 
-pub(super) const VOTES: VoteKind =
-    VoteKind { service: services::BALLOT, older: services::VOTE, tally: |member| &member.tally };
-pub(super) const PRE_VOTES: VoteKind =
-    VoteKind { service: services::PRE_BALLOT, older: services::PRE_VOTE, tally: |member| &member.pre_tally };
+pub(super) const VOTES: VoteKind = VoteKind { service: services::BALLOT, tally: |member| &member.tally };
+pub(super) const PRE_VOTES: VoteKind = VoteKind { service: services::PRE_BALLOT, tally: |member| &member.pre_tally };
 
 fn not_granted(why: impl ToString) -> RpcError {
     Unreachable::from_string(why).into()
@@ -118,16 +114,8 @@ impl Peer {
         asking: &VoteKind,
         request: &VoteRequest<TypeConfig>,
     ) -> Result<wire::Ballot, BusError> {
-        let damaged = |error: crate::codec::DecodeError| BusError::Unreachable(error.to_string());
-        match self.call(asking.service, wire::vote(request)).await {
-            Err(BusError::Unserved(_)) => {
-                // An older node votes only if it has lost no acknowledged entries.
-                let answer = self.call(asking.older, wire::vote(request)).await?;
-                let answer = wire::read_vote_answer(&answer).map_err(damaged)?;
-                Ok(wire::Ballot { standing: Standing::Whole, accepts_loss: false, answer })
-            }
-            answered => wire::read_ballot(&answered?).map_err(damaged),
-        }
+        let answer = self.call(asking.service, wire::vote(request)).await?;
+        wire::read_ballot(&answer).map_err(|error| BusError::Unreachable(error.to_string()))
     }
 }
 

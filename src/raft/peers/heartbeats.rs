@@ -1,5 +1,5 @@
 //! Coalesced heartbeats: one message per peer lists all idle groups that this node leads and that the peer replicates.
-//! Requires feature level 5. `quiescence` describes the effect on a replica.
+//! `quiescence` describes the effect on a replica.
 //!
 //! Every message repeats the full list, so a lost message or a restart needs no recovery.
 
@@ -14,7 +14,6 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::{Member, Registry};
 use crate::bus::{Answer, Bus, Class, Incoming, services};
 use crate::codec::{self, Decode, Encode};
-use crate::level::Level;
 use crate::raft::clock::boottime_ns;
 use crate::raft::lease::{Gate, lease_of};
 use crate::raft::options::Timing;
@@ -97,9 +96,7 @@ pub(super) async fn send_forever(registry: Weak<Registry>) {
     loop {
         rounds.tick().await;
         let Some(members) = registry.upgrade().map(|registry| registry.members()) else { return };
-        if Level::INTEGRITY.is_in_force()
-            && let Some(round) = Round::of(members, period)
-        {
+        if let Some(round) = Round::of(members, period) {
             round.run(period).await;
         }
     }

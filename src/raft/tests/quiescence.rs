@@ -2,11 +2,9 @@
 
 use super::votes::ask_for_vote;
 use super::*;
-use crate::level::Level;
 
 /// Returns a cluster of three quiescent nodes, and its leader.
 async fn quiescent_cluster() -> (Cluster, u64) {
-    Level::INTEGRITY.enforce();
     let cluster = Cluster::three().await;
     let leader = wait_quiescent(&cluster).await;
     (cluster, leader)

@@ -1,26 +1,30 @@
 //! Tests of the restrictions on voters that have restarted or lost entries.
 
+use super::super::tally::Standing;
 use super::super::types::{LeaderId, LogId, Vote};
 use super::super::wire;
 use super::crash_image::copy_dir;
 use super::*;
 use crate::bus::{BusError, Class, services};
-use crate::level::Level;
 
 /// Requests a node's vote on behalf of a candidate with a long log and a later term.
 pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Result<bool, BusError> {
+    ask(cluster, services::BALLOT, from, node).await.map(|ballot| ballot.answer.vote_granted)
+}
+
+async fn ask(cluster: &Cluster, service: u8, from: u64, node: u64) -> Result<wire::Ballot, BusError> {
     let last = LogId { leader_id: LeaderId { term: 90, node_id: from }, index: 1_000_000 };
     let vote = Vote { leader_id: LeaderId { term: 91, node_id: from }, committed: false };
     let request = wire::vote(&wire::VoteCall::new(vote, Some(last)));
     let bus = &cluster.nodes[&from].bus;
     loop {
-        let answer = bus.call(&NodeId(node).into(), Class::Raft, services::VOTE, GROUP.0, request.clone(), LONG).await;
+        let answer = bus.call(&NodeId(node).into(), Class::Raft, service, GROUP.0, request.clone(), LONG).await;
         match answer {
             // Retry, because a node that has just restarted may not be connected yet.
             Err(BusError::Unreachable(_) | BusError::Disconnected) => {
                 tokio::time::sleep(Duration::from_millis(1)).await
             }
-            answer => return answer.map(|answer| wire::read_vote_answer(&answer).expect("sound").vote_granted),
+            answer => return answer.map(|answer| wire::read_ballot(&answer).expect("sound")),
         }
     }
 }
@@ -57,21 +61,24 @@ async fn a_delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
     cluster.agree_on(&[1]).await;
     cluster.group(earlier).transfer_leader(NodeId(leader)).await.expect("it leads");
     eventually("the vote is stored", || vote_of(earlier) == vote_of(leader)).await;
-    let is_granted = async |from: Vote, level| {
+    let is_granted = async |from: Vote, names_leader: bool| {
         // Use a high node ID, because of two candidates in one term, the one with the higher ID wins.
         let leader_id = LeaderId { term: from.leader_id.term + 1, node_id: 99 };
         let request = wire::VoteCall {
             vote: Vote { leader_id, committed: false },
             last_log_id: Some(LogId { leader_id, index: 1_000 }),
-            leadership_transfer_from: Some(from),
+            leadership_transfer_from: names_leader.then_some(from),
         };
-        let (bus, request) = (&cluster.nodes[&leader].bus, wire::vote_at(&request, level));
-        let answer = bus.call(&NodeId(earlier).into(), Class::Raft, services::VOTE, GROUP.0, request, LONG).await;
-        wire::read_vote_answer(&answer.expect("answered")).expect("sound").vote_granted
+        let (bus, mut request) = (&cluster.nodes[&leader].bus, wire::vote(&request));
+        if !names_leader {
+            *request.last_mut().expect("the kind of transfer") = 1;
+        }
+        let answer = bus.call(&NodeId(earlier).into(), Class::Raft, services::BALLOT, GROUP.0, request, LONG).await;
+        wire::read_ballot(&answer.expect("answered")).expect("sound").answer.vote_granted
     };
-    assert!(!is_granted(outdated, Level::NAMED_TRANSFERS).await);
-    assert!(!is_granted(outdated, Level(6)).await);
-    assert!(is_granted(vote_of(leader), Level::NAMED_TRANSFERS).await);
+    assert!(!is_granted(outdated, true).await);
+    assert!(!is_granted(outdated, false).await);
+    assert!(is_granted(vote_of(leader), true).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,8 +96,7 @@ async fn a_voter_that_lost_its_log_is_given_it_again_and_votes_then() {
     cluster.around(leader, Wire::Cut);
     cluster.open(lost, NodeOptions { may_have_lost: true, quiet_after_start: false, ..USUAL }).await;
     assert!(cluster.group(lost).status().untrusted);
-    let refused = ask_for_vote(&cluster, other, lost).await;
-    assert!(matches!(refused, Err(BusError::Refused(_))), "{refused:?}");
+    assert_eq!(ask(&cluster, services::PRE_BALLOT, other, lost).await.map(|it| it.standing), Ok(Standing::Unknown));
     tokio::time::sleep(Duration::from_millis(1800)).await;
     assert!(!cluster.group(other).read_gate() && !cluster.group(lost).read_gate());
     cluster.around(leader, Wire::Open);

@@ -110,7 +110,7 @@ impl Execution<'_, '_> {
         self.shard.events.invalidations().report(TrackerId::NONE);
         self.send_effects();
         (self.scope, self.only_whole) = (None, false);
-        // Raise the level, because a new leader may commit before it has learned the current feature level.
+        // Up to release 0.8.0, a new leader could log a commit before it had learned the cluster's feature level.
         let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });

@@ -147,8 +147,7 @@ impl CommandBatch {
         needs
     }
 
-    /// Returns whether the batch has a write to all keys but no scope. Below level 4 such a batch is sent to every
-    /// shard, so `needs` does not indicate where it belongs.
+    /// Returns whether the batch has a write to all keys but no scope.
     pub fn has_unscoped_write(&self) -> bool {
         self.scope.is_none() && self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.is_about_all_keys()))
     }
@@ -252,19 +251,15 @@ pub(in crate::shard) fn refusal_in_script(
 }
 
 impl Shard {
-    /// Returns the batch's slots that the shard does not own, if any. Returns `None` on a follower, which may lag, and
-    /// for an unscoped write to all keys below level 4.
+    /// Returns the batch's slots that the shard does not own, if any. Returns `None` on a follower, which may lag.
     pub fn moved(&self, batch: &CommandBatch) -> Option<Moved> {
-        if batch.has_unscoped_write() && !self.knows_migrations() {
-            return None;
-        }
         let lacking = batch.needs().to_set().difference(&self.slots.owned());
         let slots = lacking.iter().map(|slot| (slot, self.slots.sent_to(slot)));
         (self.is_leader() && !lacking.is_empty()).then(|| Moved { shard: self.id, slots: slots.collect() })
     }
 
-    /// Returns whether a batch has an unscoped command on all keys although slots have migrated. Only a node that is
-    /// not yet aware of migrations sends such a batch.
+    /// Returns whether a batch has an unscoped command on all keys although slots have migrated. Release 0.8.0 may
+    /// send such a batch until it has read its metadata.
     pub fn lacks_scope(&self, batch: &CommandBatch) -> bool {
         batch.scope.is_none()
             && batch.is_about_all_keys()

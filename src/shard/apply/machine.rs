@@ -97,10 +97,6 @@ impl StateMachine for Machine {
             shard.outcomes.note_gap(index);
             shard.events.feeds().end("a snapshot has replaced a replica of this node");
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
-            // The entries covered by the snapshot may have included migration steps.
-            if !shard.slots.has_first_holdings() {
-                shard.queue.set_knows_slots(true);
-            }
             shard.update_service_state();
             shard.reads.note_free();
             shard.events.tell(KeyEvent::Restored);

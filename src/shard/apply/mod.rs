@@ -38,7 +38,6 @@ use crate::clock::{self, Tick};
 use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
 use crate::command::{Shared, table};
-use crate::level::Level;
 use crate::limits::KEPT_REPLIES_MAX_BYTES;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
@@ -98,9 +97,6 @@ fn apply(
             proposer::bounce(proposal);
         }
         return skip(shard, index, term);
-    }
-    if header.level >= Level::SLOTS {
-        shard.queue.set_knows_slots(true);
     }
     let settings = Settings::of(payload).map_err(io::Error::other)?;
     if !is_own {
@@ -170,7 +166,6 @@ fn execute(
         shard.note_rows_of_lost_entries(store.ahead_until());
     }
     store.set_encoding(&settings.encoding);
-    store.set_row_level(header.level);
     store.hash_engine_mut().set_clock(header.now);
     shard.events.invalidations().begin_entry(|| shard.group.get().is_some() && shard.is_leader());
     let offers = proposal.as_mut().map(|own| std::mem::take(&mut own.offers)).unwrap_or_default();

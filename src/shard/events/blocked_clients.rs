@@ -6,9 +6,8 @@
 //!
 //! # Order
 //! The clients of a key are served in arrival order. While a client is being served, its write is in the shard's queue
-//! or in flight. Apart from first attempts, speculative attempts and offers, no more clients of a key are served at
-//! once than it has elements. If another client takes the element first, the write returns nil, and the client keeps
-//! its position.
+//! or in flight. Apart from first attempts and offers, no more clients of a key are served at once than it has
+//! elements. If another client takes the element first, the write returns nil, and the client keeps its position.
 //!
 //! Redis serves a blocked client immediately after the request that made its key ready. To match that, a log entry
 //! carries the commands of the clients that its writes may serve (`offers`), and the state machine replies to XREAD
@@ -87,8 +86,6 @@ struct BlockedClient {
     disk_elements: u64,
     /// Whether a key changed while the client was being served, so that its keys must be checked again.
     again: bool,
-    /// Whether the command was queued right after a push that was not applied yet. Happens only below level 5.
-    is_speculative: bool,
     /// Whether the client stopped waiting while it was being served, or is making a final attempt.
     is_leaving: bool,
     /// The consumer group, for XREADGROUP. Clients of the same group compete for the same entries.
@@ -229,10 +226,6 @@ impl BlockedClients {
             client.batch = batch;
         }
         std::mem::take(&mut client.again)
-    }
-
-    fn was_speculative(&self, order: u64) -> bool {
-        self.state.lock().clients.get_mut(&order).is_some_and(|client| std::mem::take(&mut client.is_speculative))
     }
 
     /// Marks a newly registered client as idle, without a first attempt.

@@ -57,7 +57,7 @@ impl Setting<'_> {
     fn read<T>(&self, (store, db): (&Store, Db), read: impl FnOnce(&ReadContext<'_>) -> T) -> T {
         let silent = Shared { events: EventFilter::OFF, ..self.shared };
         let context = self.shard.read_context(store, &silent, db, self.time);
-        read(&ReadContext { now: self.time, level: level(), touch: self.client.touch(), ..context })
+        read(&ReadContext { now: self.time, touch: self.client.touch(), ..context })
     }
 
     fn execute_read(
@@ -92,11 +92,6 @@ impl Setting<'_> {
         };
         actions.len() > QUICK_ACTIONS_MAX || self.shard.keyspaces.has_row_engines() || !actions.iter().all(is_short)
     }
-}
-
-/// Returns the feature level for a trial. Like a commit, a trial runs at least at the level of transactions.
-fn level() -> Level {
-    Level::in_force().max(Level::TRANSACTIONS)
 }
 
 pub(super) struct Trial {
@@ -261,7 +256,7 @@ impl Trial {
         // Remove hashes whose fields have all expired, as the commit does before each write.
         let mut notifications = Vec::new();
         for at in keys.iter().map(|&(db, key)| Address::new(db, key)) {
-            if Level::EXPIRED_HASHES.is_in_force() && store.is_expired_hash(at, time).map_err(failed)? {
+            if store.is_expired_hash(at, time).map_err(failed)? {
                 notifications.push(of_expired_hash(store, shared.events, at));
                 notifications.push(Notification::new(EventClass::Generic, "del", at.db, at.key));
                 store.engine_mut(at.db, at.key).remove(at, time).map_err(failed)?;
@@ -270,7 +265,7 @@ impl Trial {
         let has_removed = !notifications.is_empty();
         let look = |&(db, key): &(Db, &[u8])| KeyBefore::new(store, time, spec, db, key.to_vec());
         let streams = may_keep_entries(spec).then(|| Vec::from_iter(keys.iter().map(look)));
-        let mut context = WriteContext::new(store, command.db, time, level(), &shared, &mut rng);
+        let mut context = WriteContext::new(store, command.db, time, Level::in_force(), &shared, &mut rng);
         context.store.begin_command();
         let prior = PriorKeys::before(&context, spec, args);
         let result = handler(&mut context, args, reply);

@@ -32,8 +32,8 @@ pub enum Call {
     },
     /// Runs part of a trial on any replica. Returns [`Response::Tried`].
     Try(Try),
-    /// Waits at the leader until the keys are unlocked, then atomically reads and watches them. Below level 6, the
-    /// reads' notifications are published immediately. Returns [`Response::Observed`].
+    /// Waits at the leader until the keys are unlocked, then atomically reads and watches them. Returns
+    /// [`Response::Observed`].
     Observe {
         /// The watch of an earlier call to extend, or `None` to create one. It expires after a few seconds.
         watch: Option<WatchId>,
@@ -55,15 +55,14 @@ pub enum Call {
         /// A transaction that all its shards have committed.
         id: TransactionId,
     },
-    /// Since level 6: tells the leader that the driver is still active, so that its locks and trial do not become
-    /// overdue. Returns [`Response::Queued`], or [`Response::Behind`] while a long script or a stalled disk blocks the
-    /// leader.
+    /// Tells the leader that the driver is still active, so that its locks and trial do not become overdue. Returns
+    /// [`Response::Queued`], or [`Response::Behind`] while a long script or a stalled disk blocks the leader.
     Renew { id: TransactionId },
-    /// Since level 6: like `Steps`, but a `Prepare` that would overtake blocked clients gets [`Response::Claimed`].
+    /// Like `Steps`, but a `Prepare` that would overtake blocked clients gets [`Response::Claimed`].
     YieldingSteps(Steps),
-    /// Since level 6: asks the leader which of these keys have blocked clients. Returns [`Response::Awaited`].
+    /// Asks the leader which of these keys have blocked clients. Returns [`Response::Awaited`].
     Awaited(Vec<(Db, Vec<u8>)>),
-    /// Since level 7: asks the leader how many transactions it has prepared, excluding plain pipelines. Returns
+    /// Asks the leader how many transactions it has prepared, excluding plain pipelines. Returns
     /// [`Response::Votes`].
     CountVotes,
 }
@@ -79,8 +78,7 @@ impl From<Step> for Call {
 /// answer.
 ///
 /// All keys of a prepared write must be covered by the locks of its `Prepare`. Unless the command can be split by key,
-/// its keys must be in one engine, and below level 6 it may have only one key. A transaction that has locked all slots
-/// of all shards can prepare a flush or SWAPDB.
+/// its keys must be in one engine. A transaction that has locked all slots of all shards can prepare a flush or SWAPDB.
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
 pub struct Steps {
     pub steps: Vec<Step>,
@@ -250,7 +248,7 @@ pub enum Response {
     Behind,
     /// The steps may or may not be applied, now or later.
     Unknown,
-    /// Since level 6: like `Busy`, but the transactions on this shard are making progress.
+    /// Like `Busy`, but the transactions on this shard are making progress.
     Occupied,
     /// Blocked clients are about to pop from some of the keys. Each probe, when run, returns after those pops.
     Claimed(Vec<Probe>),
@@ -261,7 +259,7 @@ pub enum Response {
         term: u64,
         count: u64,
     },
-    /// Since level 8: like `Busy`, for a `Prepare` that would have had to wait for a transaction with this higher
+    /// Like `Busy`, for a `Prepare` that would have had to wait for a transaction with this higher
     /// [number](TransactionId::number).
     Outranked(u64),
 }

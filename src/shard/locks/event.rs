@@ -2,7 +2,6 @@
 
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder, impl_borrow_decode};
 use crate::command::events::{EventFilter, Notification};
-use crate::level::Level;
 use crate::pubsub::PubSub;
 use crate::shard::events::channels;
 use crate::types::Db;
@@ -14,14 +13,14 @@ pub struct Event {
     pub name: String,
     pub db: Db,
     pub key: Vec<u8>,
-    /// Since level 6: the affected hash fields. If any, the encoding starts with an empty name, then the fields.
+    /// The affected hash fields. If any, the encoding starts with an empty name, then the fields.
     fields: Vec<Vec<u8>>,
 }
 
 impl Event {
     /// Converts the notifications whose classes `filter` enables.
     pub fn all_of(filter: EventFilter, notifications: Vec<Notification>) -> Vec<Self> {
-        let has_fields = filter.names_fields() && Level::SUBKEY_EVENTS.is_in_force();
+        let has_fields = filter.names_fields();
         let event = |Notification { name, db, key, fields, .. }| Self {
             name: name.to_owned(),
             db,
@@ -63,7 +62,7 @@ mod tests {
     use crate::codec::{decode, encode};
 
     #[test]
-    fn only_fields_change_the_encoding_of_level_5() {
+    fn only_an_event_with_fields_has_a_prefix() {
         let plain = Event { name: "hset".into(), db: Db(2), key: b"k".to_vec(), fields: Vec::new() };
         assert_eq!(encode(&plain).unwrap(), b"\x01\x04hset\x02\x01k");
         let events = vec![Event { fields: vec![Vec::new(), b"f".to_vec()], ..plain.clone() }, plain];

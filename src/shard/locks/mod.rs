@@ -61,7 +61,6 @@ use super::events::key_events::KeySubscriber;
 use super::{Shard, serves_keys};
 use crate::clock;
 use crate::command::CommandSpec;
-use crate::level::Level;
 use crate::limits::{DRIVER_SILENCE_MAX, LOCK_WAIT_MAX};
 use crate::ordered::IntoTree;
 use crate::stats::planted::Bug;
@@ -146,7 +145,7 @@ impl Locking {
     /// Returns whether a transaction was recently renewed or committed and none is stuck. If so, commands keep waiting.
     pub(super) fn is_making_progress(&self) -> bool {
         let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
-        (is_renewed || (self.has_recent_commit() && Level::LONG_TRANSACTIONS.is_in_force())) && !self.has_stuck_lock()
+        (is_renewed || self.has_recent_commit()) && !self.has_stuck_lock()
     }
 
     pub(crate) fn has_recent_commit(&self) -> bool {

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::actions::{Setting, Trial};
-use super::call::{Action, Client, Outcome, Response, SLOTS_LOCKED};
+use super::call::{Action, Client, Response, SLOTS_LOCKED};
 use super::command::{Command, INVALID};
 use super::line::Mode;
 use super::names::LockName;
 use crate::clock;
 use crate::command::Group;
-use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::ordered::IntoTree;
 use crate::shard::events::blocked_clients::yielding::Contested;
@@ -171,11 +170,6 @@ impl Setting<'_> {
         let Some(watch) = self.shard.events.watches().watch(watch, term, Some(OBSERVATION_LASTS), keys) else {
             return Response::Lost;
         };
-        for outcome in outcomes.iter_mut().filter(|_| !Level::LONG_TRANSACTIONS.is_in_force()) {
-            if let Outcome::Replied { events, .. } = outcome {
-                self.shard.publish_events(&std::mem::take(events));
-            }
-        }
         Response::Observed { watch, time: self.time, outcomes }
     }
 }

@@ -37,9 +37,6 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// How long a `Lock` waits for eviction. It proceeds after the timeout, because the transaction might not add any data.
 const LOCK_EVICTION_WAIT_MAX: Duration = Duration::from_millis(100);
 
-const BELOW_LEVEL: &str =
-    "TRYAGAIN transactions across shards need feature level 5, which is not in force on this node";
-
 #[derive(Default)]
 struct Demand {
     adds_data: bool,
@@ -161,9 +158,6 @@ impl Steps {
         let Steps { mut steps, wait_ms, client, events, is_admitted } = self;
         if !shard.is_leader() {
             return shard.not_leading();
-        }
-        if !shard.queue.takes_lock_steps() {
-            return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
         match prepare_large_flush(shard, &mut steps).await {

@@ -24,11 +24,8 @@ const OPTIONS: ExecuteOptions =
 /// Long enough for any request that is not blocked to finish.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The feature level is process-wide, so enable locks as if the shard's log already contained a lock step.
 async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
-    let shard = open_with_slots(dir, engine, SlotSet::all()).await;
-    shard.queue.note_locks();
-    shard
+    open_with_slots(dir, engine, SlotSet::all()).await
 }
 
 async fn close(shard: Arc<Shard>) {

@@ -22,10 +22,10 @@ impl Shard {
 
     /// Returns the slots of a watch's keys, which the guard of the transaction's EXEC must include.
     pub(in crate::shard) fn watched_slots(&self, watch: WatchId) -> Vec<Slot> {
-        if self.queue.takes_lock_steps() && !self.counters.planted.has(Bug::GuardWithoutWatches) {
-            self.events.watches().slots(watch)
-        } else {
+        if self.counters.planted.has(Bug::GuardWithoutWatches) {
             Vec::new()
+        } else {
+            self.events.watches().slots(watch)
         }
     }
 

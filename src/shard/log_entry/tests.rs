@@ -75,7 +75,7 @@ fn an_eviction_has_the_bytes_of_level_3() {
 }
 
 #[test]
-fn a_guard_has_the_bytes_of_level_4_and_can_be_taken_out() {
+fn a_guard_has_the_bytes_of_level_4() {
     let mut entry = sample();
     let start = entry.len();
     Encoder(&mut entry).guard(3, Some(&[Slot(258), Slot(1)]));
@@ -86,10 +86,6 @@ fn a_guard_has_the_bytes_of_level_4_and_can_be_taken_out() {
         let Some(Record::Guard(guard)) = records.next(&mut Vec::new()).unwrap() else { panic!("a guard") };
         assert_eq!((guard.writes, guard.slots().map(Vec::from_iter)), expected);
     }
-    let mut expected = sample();
-    [&mut entry, &mut expected].into_iter().for_each(|entry| Encoder(entry).remove(Db(0), b"k"));
-    remove_guards(&mut entry);
-    assert_eq!(entry, expected);
 }
 
 #[test]

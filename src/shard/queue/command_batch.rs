@@ -13,7 +13,6 @@ use crate::shard::log_entry::Encoder;
 use crate::shard::outcomes::Attempt;
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::{Db, Slot, SlotSet};
-pub(in crate::shard) use steps::Push;
 pub use steps::Request;
 pub(crate) use steps::Step;
 use writes::Writes;
@@ -84,7 +83,7 @@ pub struct CommandBatch {
     pub(crate) scope: Option<SlotSet>,
     /// Set if `scope` has too many keys to flush one by one. The batch then runs only if `scope` is the whole shard.
     pub(in crate::shard) only_whole: bool,
-    /// Set for writes in a cluster, since level 7.
+    /// Set for writes in a cluster.
     pub(crate) attempt: Option<Attempt>,
     /// For reads that a leader has returned unexecuted: how long they have waited there in total.
     pub(crate) waited: std::time::Duration,

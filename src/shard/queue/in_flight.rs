@@ -12,7 +12,7 @@ use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::shard::log_entry::{
     CLOCK_STEP, Encoder, FULL_KEYSPACES, Header, Marker, SCRIPT_TEXT, UNDOABLE, insert_settings, mark_for_sync,
-    remove_guards, set_fence,
+    set_fence,
 };
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::{ClockStep, UnixMs};
@@ -53,8 +53,7 @@ impl Queue {
         if proposal.batches.iter().any(|batch| !batch.markers.is_empty()) {
             insert_settings(&mut log, UNDOABLE, [&encode_markers(&proposal)[..]].into_iter());
         }
-        let level = Level::in_force();
-        if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
+        if proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
             seed = self.reserve_microseconds(now, seed, proposal.ops.len());
             let full = self.settings.lock().full_keyspaces.encode();
             if !full.is_empty() {
@@ -67,13 +66,8 @@ impl Queue {
         }
         if self.knows_locks() {
             self.append_forgets(&mut log);
-        } else if level < Level::SLOTS && !self.knows_slots.load(Ordering::Relaxed) {
-            let guarded = proposal.batches.iter_mut().map(|batch| std::mem::take(&mut batch.is_guarded));
-            if guarded.filter(|&was_guarded| was_guarded).count() > 0 {
-                remove_guards(&mut log);
-            }
         }
-        Header { level, now, seed, origin: self.origin, sequence }.write(&mut log);
+        Header { level: Level::in_force(), now, seed, origin: self.origin, sequence }.write(&mut log);
         set_fence(&mut log, term);
         if must_sync {
             mark_for_sync(&mut log);

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use super::Queue;
 use crate::clock;
-use crate::level::Level;
 use crate::shard::locks::{PendingSteps, Step, TransactionId};
 use crate::shard::log_entry::Encoder;
 use crate::types::UnixMs;
@@ -84,11 +83,5 @@ impl Queue {
         if !steps.is_empty() {
             Encoder(log).lock_steps(&crate::codec::encode(&steps).expect("steps can be encoded"));
         }
-    }
-
-    /// Returns whether transaction steps may be logged. A step in the log proves that their feature level is in force,
-    /// even if this node has not learned that yet.
-    pub(crate) fn takes_lock_steps(&self) -> bool {
-        Level::TRANSACTIONS.is_in_force() || self.knows_locks()
     }
 }

@@ -117,8 +117,6 @@ pub(crate) struct Queue {
     origin: u64,
     /// Whether every entry gets a fence, which limits it to its proposer's term. Set if the shard is replicated.
     fences: AtomicBool,
-    /// Set once the log shows that slots may migrate, possibly before this node learns of that feature level.
-    knows_slots: AtomicBool,
     /// Set once a step of a transaction across shards has been submitted or applied, here or in a restored snapshot.
     knows_locks: AtomicBool,
     /// Whether every batch gets a guard, because the shard is replicated or may have locks.
@@ -155,7 +153,6 @@ impl Queue {
         Self {
             origin,
             fences: AtomicBool::new(fences),
-            knows_slots: AtomicBool::new(false),
             knows_locks: AtomicBool::new(false),
             guards: AtomicBool::new(fences),
             guards_name_keys: AtomicBool::new(false),
@@ -175,14 +172,6 @@ impl Queue {
             room: Notify::new(),
             closed: AtomicBool::new(false),
         }
-    }
-
-    pub(crate) fn knows_slots(&self) -> bool {
-        self.knows_slots.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_knows_slots(&self, knows: bool) {
-        self.knows_slots.store(knows, Ordering::Relaxed);
     }
 
     pub(crate) fn texts(&self) -> MutexGuard<'_, ScriptTexts> {
@@ -223,14 +212,6 @@ impl Queue {
         change(&mut self.settings.lock());
     }
 
-    /// Changes an encoding threshold. `done` is called when an entry with the new value is applied or fails.
-    pub(crate) fn submit_setting(&self, name: &str, value: &str, done: Done) {
-        self.submit_own(done, |waiting| {
-            self.settings.lock().encoding.set(name.as_bytes(), value.as_bytes());
-            waiting.push_back(self.new_entry(self.fences.load(Ordering::Relaxed)));
-        });
-    }
-
     /// Adds a fence to every entry opened from now on, because other replicas may become leader.
     pub(super) fn fence_entries(&self) {
         self.inherits_encoding.store(true, Ordering::Relaxed);
@@ -269,8 +250,7 @@ impl Queue {
         sources.filter(|source| !self.texts.lock().will_have(&source.id)).map(|source| source.text.len()).sum()
     }
 
-    /// Returns the contents of a batch's guard, or `None` if guards are off. The feature level is not known until the
-    /// entry is closed, so `close` removes the guards again if that level does not support them.
+    /// Returns the contents of a batch's guard, or `None` if guards are off.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
         self.guards.load(Ordering::Relaxed).then(|| self.guard_of(batch))

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::command::find;
-use crate::level::Level;
 use crate::shard::events::watch::WatchId;
 use crate::shard::log_entry::{Header, Record, fence_of};
 use crate::types::{Db, UnixMs};
@@ -28,16 +27,15 @@ fn among_other_replicas_an_entry_counts_only_in_the_term_in_which_it_was_propose
 }
 
 #[test]
-fn a_batch_has_its_guard_if_slots_may_migrate_when_its_entry_is_closed() {
-    for (fences, knows_slots) in [(true, true), (true, false), (false, true)] {
+fn a_batch_has_a_guard_if_its_shard_is_replicated() {
+    for fences in [true, false] {
         let queue = Queue::new(7, fences);
         queue.submit(&set(), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
-        queue.knows_slots.store(knows_slots, Ordering::Relaxed);
         let entry = queue.take(|_| (1, UnixMs(77), 0), 5).expect("an entry");
         let (header, mut records) = Header::read(&entry).unwrap();
         let mut all = std::iter::from_fn(|| records.next(&mut Vec::new()).unwrap());
         let has_guard = all.any(|record| matches!(record, Record::Guard(_)));
-        assert_eq!(has_guard, fences && (knows_slots || header.level >= Level::SLOTS));
+        assert_eq!(has_guard, fences);
         assert_eq!(queue.claim(&header).expect("it is in flight").batches[0].is_guarded, has_guard);
     }
 }
@@ -93,7 +91,6 @@ fn a_large_batch_gives_its_buffer_to_the_entry_unless_it_may_be_sent_again() {
     for (fences, is_first) in [(false, true), (false, false), (true, true)] {
         let entry_of = |submission: Submission<'_>| {
             let queue = Queue::new(7, fences);
-            queue.set_knows_slots(true);
             if !is_first {
                 queue.submit(&set(), &Mailbox::new(), Protocol::Resp2, true).unwrap();
             }

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use super::Recovery;
 use super::scrub::Digests;
 use crate::clock;
-use crate::level::Level;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
 
@@ -100,9 +99,7 @@ impl Shard {
         }
         match self.recovery.damage() {
             Some(reason) => self.withdraw(reason),
-            None if is_conversion_due && !self.space.is_full() && Level::INTEGRITY.is_in_force() => {
-                block_in_place(|| self.add_checksums())
-            }
+            None if is_conversion_due && !self.space.is_full() => block_in_place(|| self.add_checksums()),
             None => {}
         }
     }

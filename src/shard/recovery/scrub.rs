@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use super::Recovery;
 use crate::clock;
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::limits::THREAD_STACK_BYTES;
 use crate::runtime;
 use crate::shard::Shard;
@@ -61,7 +60,7 @@ fn cancelled() -> StorageError {
 impl Shard {
     /// On the leader, asks all replicas to digest a range of slots. Returns the digest's ID once the entry is applied.
     pub async fn request_digest(&self, first: Slot, last: Slot) -> Option<u64> {
-        if !Level::INTEGRITY.is_in_force() || !self.leads() || self.space.is_full() {
+        if !self.leads() || self.space.is_full() {
             return None;
         }
         let id = clock::entropy();

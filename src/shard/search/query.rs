@@ -38,16 +38,16 @@ const SUMMARY_WAIT_MAX: Duration = Duration::from_millis(500);
 pub(crate) enum Task {
     /// Collects the term statistics for scoring a command.
     Statistics(Vec<Vec<u8>>),
-    /// Runs a command, using the statistics of all shards if there are several.
+    /// Like `RunAtLevel` with `Portion::Whole`. Only release 0.8.0 sends this, until it has read its metadata.
     Run(Vec<Vec<u8>>, Option<Statistics>),
     /// Lists the values of a tag field.
     Tags(Vec<u8>),
     /// Lists up to `KEYS_PER_ANSWER` keys.
     Keys,
     Summary,
-    /// Since level 7: replaces `Run`.
+    /// Like `RunAtLevel` at level 8. Only release 0.8.0 sends this, until it has read its metadata.
     RunPortion(Vec<Vec<u8>>, Scale, Portion),
-    /// Since level 8: replaces `RunPortion`, adding the feature level at which the request began.
+    /// Runs a command at the feature level at which its request began, and returns a portion of the result.
     RunAtLevel(Vec<Vec<u8>>, Scale, Portion, u8),
 }
 
@@ -59,7 +59,7 @@ pub(crate) enum Output {
     Summary(Summary),
     /// The index's change counter differs from `Question::expected_stamp`, so the task was not run.
     Skipped,
-    /// Since level 7: a partial result that ends before this key.
+    /// A partial result that ends before this key.
     Stretch(Part, Vec<u8>),
 }
 
@@ -180,11 +180,7 @@ impl Question {
     }
 
     fn is_likely_quick(&self, shard: &Shard, indexed: &Indexed) -> bool {
-        let (Task::Statistics(command)
-        | Task::Run(command, _)
-        | Task::RunPortion(command, _, Portion::Whole)
-        | Task::RunAtLevel(command, _, Portion::Whole, _)) = &*self.task
-        else {
+        let (Task::Statistics(command) | Task::RunAtLevel(command, _, Portion::Whole, _)) = &*self.task else {
             return false;
         };
         let is_short = command.iter().map(|word| 1 + word.len()).sum::<usize>() <= INLINE_MAX_BYTES;
@@ -230,11 +226,7 @@ impl Task {
         source: &dyn Source,
         budget: &Budget,
     ) -> Result<Output> {
-        let level = match self {
-            Task::Run(..) => Level::SEARCH,
-            Task::RunAtLevel(.., level) => Level(*level),
-            _ => Level::LARGE_INDEXES,
-        };
+        let level = if let Task::RunAtLevel(.., level) = self { Level(*level) } else { Level::LAST_RELEASE };
         let parse = |command: &[Vec<u8>]| {
             Request::parse(&index.definition.as_of(version), &Vec::from_iter(command.iter().map(Vec::as_slice)), level)
         };

@@ -9,7 +9,6 @@ use super::spool::Spool;
 use super::steps::{CAPTURED, CLOCKS, IMAGE};
 use crate::clock;
 use crate::command::{Flags, find};
-use crate::level::Level;
 use crate::limits::MIGRATION_PART_ARGS;
 use crate::shard::log_entry::{Record, Records};
 use crate::shard::write::cross_engine::may_span_engines;
@@ -44,7 +43,7 @@ impl Shard {
     #[cold]
     fn straddles_copy(&self, batch: &CommandBatch) -> bool {
         // WATCH and blocking commands are exempt: as transactions they would lose their watch or queue position.
-        if !self.queue.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
+        if batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
             return false;
         }
         let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
@@ -77,7 +76,7 @@ impl SlotCopy {
             tracing::warn!(shard = shard.id.0, %error, "cannot read the slots ahead; the B+ tree's file may grow while they migrate");
             None
         });
-        let clocks = Level::INTEGRITY.is_in_force().then(|| (slots.clone(), ClockCursor::default()));
+        let clocks = Some((slots.clone(), ClockCursor::default()));
         Ok(Some(Self { shard: Arc::clone(shard), image: Some(image), spool, clocks }))
     }
 

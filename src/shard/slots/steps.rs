@@ -43,9 +43,7 @@ impl Shard {
     /// Proposes a step as the leader of `term`, behind the queued entries. `None` means that its outcome is unknown.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
-        if let Step::Give { migration, .. } = step
-            && self.queue.takes_lock_steps()
-        {
+        if let Step::Give { migration, .. } = step {
             let slots = LockName::of_slots(migration.slots.iter());
             ticket = self.wait_in_line(slots, Mode::Exclusive, clock::instant() + LOCK_WAIT_MAX).await;
             if ticket.is_none() {
@@ -92,7 +90,6 @@ impl Execution<'_, '_> {
         if term != place.0 || !keyspaces_allow(self.store, &step, data) || !self.locks_allow(&step) {
             return Ok(Answer::Refused);
         }
-        shard.queue.set_knows_slots(true);
         if is_own && matches!(step, Step::Give { .. }) {
             FailPoint::GiveCommitted.reach();
         }

@@ -222,21 +222,6 @@ async fn the_image_of_a_b_tree_is_read_ahead_while_the_disk_has_room() {
     assert_arrives(source, dir.path(), EngineKind::BTree, &parts).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_flush_without_a_scope_belongs_to_each_shard_until_slots_migrate() {
-    let dir = tempfile::tempdir().unwrap();
-    let shard = open_target(dir.path(), EngineKind::Hash).await;
-    let mut batch = CommandBatch::default();
-    batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
-    assert_eq!(run(&shard, &[b"SET", b"other", b"value"]).await, "+OK\r\n");
-    // Simulate a level below 4.
-    shard.queue.set_knows_slots(false);
-    assert_eq!(shard.moved(&batch), None);
-    send(&shard, &[]).await;
-    assert_eq!(shard.moved(&batch).map(|moved| moved.slots.len()), Some(1));
-    close(shard).await;
-}
-
 /// Returns whether a FLUSHALL is executed.
 async fn flushes(shard: &Arc<Shard>, scope: Option<&SlotSet>) -> bool {
     let mut batch = CommandBatch::default();

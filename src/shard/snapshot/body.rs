@@ -30,7 +30,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::level::Level;
 use crate::raft::SnapshotJob;
 use crate::shard::Shard;
 use crate::shard::locks::{KeyLocks, Locks, StoredLocks};
@@ -95,7 +94,7 @@ pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
             sync.extend(if kind == EngineKind::BTree { Some(sync_btree(shard)) } else { engine.prepare_sync()? });
             Ok(())
         })?;
-        snapshot = Some(begin_hash(&mut store));
+        snapshot = Some(store.hash_engine_mut().begin_snapshot());
     }
     let now_ms = shard.time.applied().0;
     let (engines, placement) = (store.row_engine_bits(), placement_of(&store));
@@ -131,11 +130,6 @@ fn sync_btree(shard: &Arc<Shard>) -> SyncJob {
     })
 }
 
-/// Starts the hash engine's snapshot, in a format that all builds in the cluster can read.
-fn begin_hash(store: &mut Store) -> HashSnapshot {
-    store.hash_engine_mut().begin_snapshot().with_whole_values(!Level::SLOTS.is_in_force())
-}
-
 fn placement_of(store: &Store) -> Vec<u8> {
     let mut placement = Vec::new();
     store.placement().encode(&mut placement);
@@ -146,7 +140,7 @@ fn placement_of(store: &Store) -> Vec<u8> {
 pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
     store.check_open()?;
-    let snapshot = Some(begin_hash(&mut store));
+    let snapshot = Some(store.hash_engine_mut().begin_snapshot());
     let rows = Some(store.freeze_rows()?);
     let now_ms = shard.time.applied().0;
     let (engines, placement) = (store.row_engine_bits(), placement_of(&store));

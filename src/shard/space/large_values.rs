@@ -14,7 +14,6 @@ use super::free_memory::{self, NO_MEMORY_TO_WRITE, Work};
 use super::in_flight::Enlargement;
 use crate::clock;
 use crate::command::{CommandSpec, find};
-use crate::level::Level;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::shard::log_entry::{Encoder, Records};
@@ -87,8 +86,6 @@ pub(in crate::shard) async fn refusal_of_commands(
 
 /// Returns an error if the memory runs out, or if a script is killed or exceeds its CPU time.
 fn try_on(mut view: Store, shard: &Shard, log: &[u8]) -> Option<&'static str> {
-    // The store has the level of its last entry, or none yet.
-    view.set_row_level(Level::in_force());
     let (now, mut replies) = (shard.time.of_read(clock::now()), ReplyBuffer::default());
     let (mut records, mut args) = (Records::over(log), Vec::new());
     while free_memory::has_room(0) {

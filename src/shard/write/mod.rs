@@ -9,10 +9,7 @@ pub(super) mod transactions;
 
 use std::sync::Arc;
 
-use super::events::key_events::KeySubscriber;
-use super::queue::completion;
 use super::{Mailbox, Refusal, Shard, Submission};
-use crate::level::Level;
 use crate::resp::Protocol;
 use crate::stats::planted::Bug;
 
@@ -41,14 +38,7 @@ impl Shard {
         {
             return submitted;
         }
-        if Level::REDIS_8.is_in_force() {
-            return self.queue.submit(submission, mailbox, protocol, touch);
-        }
-        self.queue.submit(batch, mailbox, protocol, touch)?;
-        if self.events.blocked().any() && !batch.is_part {
-            self.serve_behind(batch);
-        }
-        Ok(())
+        self.queue.submit(submission, mailbox, protocol, touch)
     }
 
     /// Waits until work is next taken from the queue, or for at most 100 ms. The queue may still be full afterwards.
@@ -60,22 +50,11 @@ impl Shard {
         self.queue.waiting_bytes()
     }
 
-    /// Changes an encoding setting through the log (used below feature level 8). Returns whether the entry was applied.
-    pub async fn replicate_setting(&self, name: &str, value: &str) -> bool {
-        let (done, applied) = completion();
-        self.queue.submit_setting(name, value, done);
-        applied.await
-    }
-
     /// On the leader, waits with a timeout until the entries that are queued or in flight are applied. Work that is
     /// still to be decided (`deciding.rs`) may be applied later.
     pub async fn apply_all(&self) {
         if self.is_leader() {
             self.queue.await_log_barrier().await;
         }
-    }
-
-    pub fn knows_migrations(&self) -> bool {
-        self.queue.knows_slots()
     }
 }

@@ -26,7 +26,7 @@
 //! A record of the form LARGE has no payload in a chunk. All other records are copied verbatim from memory. A slot's
 //! sections follow the order of its keys, and a large slot spans several chunks. So does a frozen value (`frozen`).
 //! Each part is encoded like a value that has only the part's elements: bytes of a string, nodes of a stream, fields or
-//! members. Builds before feature level 4 cannot read versions 4 and 5.
+//! members.
 
 use super::blob::Blob;
 use super::compact;
@@ -77,8 +77,6 @@ pub(super) fn is_unfinished(chunk: &[u8]) -> bool {
 pub(super) struct ChunkWriter {
     full: Vec<Piece>,
     open: Vec<u8>,
-    /// Write only chunk versions 1 to 3, in which any value except a list takes a single chunk, however large.
-    pub(super) whole_values: bool,
 }
 
 impl ChunkWriter {
@@ -91,7 +89,7 @@ impl ChunkWriter {
         originals: &mut Originals,
     ) -> usize {
         // A slot with many keys gets its own chunks, whose headers let the loader preallocate the slot's index.
-        let (before, is_part) = (originals.given, originals.len > FLAT_MAX && !self.whole_values);
+        let (before, is_part) = (originals.given, originals.len > FLAT_MAX);
         if is_part {
             self.close();
         } else if self.open.is_empty() {
@@ -110,7 +108,7 @@ impl ChunkWriter {
         }
         if let Some((blob, value)) = frozen {
             self.close();
-            self.full.push(Piece::Frozen(FrozenKey::new((db, slot), &blob, value, self.whole_values)));
+            self.full.push(Piece::Frozen(FrozenKey::new((db, slot), &blob, value)));
             return written + FROZEN_BYTES;
         }
         if is_part || self.open.len() >= CHUNK_FULL_BYTES {

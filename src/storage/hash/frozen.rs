@@ -15,14 +15,14 @@ use std::collections::VecDeque;
 use super::blob::Blob;
 use super::dense::prefetched_run;
 use super::layout::{
-    CHUNK_FULL_BYTES, LARGE_EXTENSION, LARGE_LIST, LARGE_SET, LARGE_STREAM, LARGE_STRING, LARGE_ZSET, VERSION,
+    CHUNK_FULL_BYTES, LARGE_EXTENSION, LARGE_LIST, LARGE_SET, LARGE_STREAM, LARGE_STRING, LARGE_ZSET,
     VERSION_LAST_PART, VERSION_PART, VERSION_VALUE, kind_of_hash, push_large_head, push_section,
 };
 use super::paged::FrozenPages;
 use super::quicklist::FrozenChunk;
 use super::record::Record;
 use super::shared_bytes::SharedBytes;
-use super::sharing::{Counted, Frozen};
+use super::sharing::Frozen;
 use super::slot_table::{FROZEN_MIN_BYTES, Large};
 use super::stream::FrozenStream;
 use crate::codec::{push_sized, push_varint};
@@ -73,9 +73,6 @@ pub(super) struct FrozenValue {
     len: usize,
     /// Number of elements written so far.
     given: usize,
-    bytes: usize,
-    /// Accounts for the memory of a chunk that holds the whole value, until the caller requests the next chunk.
-    whole: Option<Counted>,
 }
 
 impl FrozenValue {
@@ -95,29 +92,18 @@ impl FrozenValue {
                 pages: value.pages.0.as_ref().map(|hash| hash.records().freeze()),
             },
         };
-        Box::new(Self { elements, len: value.elements(), given: 0, bytes: value.bytes(), whole: None })
+        Box::new(Self { elements, len: value.elements(), given: 0 })
     }
 
     /// Serializes the next chunk, or returns `None` at the end. `head` is the section header and the key's record.
-    fn next_chunk(&mut self, head: &[u8], whole_values: bool) -> Option<Vec<u8>> {
+    fn next_chunk(&mut self, head: &[u8]) -> Option<Vec<u8>> {
         let (before, left) = (self.given, self.len - self.given);
         if left == 0 {
-            drop(self.whole.take());
             return None;
         }
-        // A list is split even with `whole_values`, because every release can read a list in parts.
         let is_list = matches!(self.elements, Elements::List(_));
-        if whole_values && !is_list {
-            let mut out = [&[VERSION], head].concat();
-            // Growing by doubling would copy a very large value several times.
-            out.reserve(self.bytes);
-            self.whole = Some(Counted::new(out.capacity()));
-            self.push_start(&mut out, left);
-            self.take(&mut out, |_, _| true);
-            return Some(out);
-        }
         let mut body = Vec::with_capacity(CHUNK_FULL_BYTES);
-        let count = self.take(&mut body, |count, bytes| count == 0 || part_has_space(count, bytes));
+        let count = self.take(&mut body);
         let mut out = match (is_list, count == left) {
             (true, true) => vec![VERSION_LAST_PART],
             (true, false) => vec![VERSION_PART],
@@ -145,19 +131,19 @@ impl FrozenValue {
         push_varint(out, count as u64);
     }
 
-    /// Writes the next elements and returns their number. `fits` decides whether another element is written, given the
-    /// number so far and the length that `out` would reach. A string that does not fit is cut at `CHUNK_FULL_BYTES`.
-    fn take(&mut self, out: &mut Vec<u8>, fits: impl Fn(usize, usize) -> bool) -> usize {
+    /// Writes the elements of the next part, at least one, and returns their number. A string is cut at
+    /// `CHUNK_FULL_BYTES`.
+    fn take(&mut self, out: &mut Vec<u8>) -> usize {
         let mut count = 0;
         let mut admit = |bytes: usize| {
-            let is_admitted = fits(count, bytes);
+            let is_admitted = count == 0 || part_has_space(count, bytes);
             count += usize::from(is_admitted);
             is_admitted
         };
         match &mut self.elements {
             Elements::String(bytes) => {
                 let rest = &bytes[self.given..];
-                count = if fits(1, rest.len()) { rest.len() } else { CHUNK_FULL_BYTES };
+                count = rest.len().min(CHUNK_FULL_BYTES);
                 out.extend_from_slice(&rest[..count]);
             }
             Elements::Records { records, .. } => copy_records(records, out, admit),
@@ -226,16 +212,15 @@ pub(super) struct FrozenKey {
     /// The section header and the key's record.
     head: Vec<u8>,
     value: Box<FrozenValue>,
-    whole_values: bool,
 }
 
 impl FrozenKey {
-    /// `blob` is the key's record. With `whole_values`, only a list is split into several chunks.
-    pub(super) fn new((db, slot): (Db, Slot), blob: &Blob, value: Box<FrozenValue>, whole_values: bool) -> Self {
+    /// `blob` is the key's record.
+    pub(super) fn new((db, slot): (Db, Slot), blob: &Blob, value: Box<FrozenValue>) -> Self {
         let mut head = Vec::new();
         push_section(&mut head, db, slot, 1);
         push_large_head(&mut head, blob);
-        Self { head, value, whole_values }
+        Self { head, value }
     }
 }
 
@@ -243,6 +228,6 @@ impl Iterator for FrozenKey {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        self.value.next_chunk(&self.head, self.whole_values)
+        self.value.next_chunk(&self.head)
     }
 }

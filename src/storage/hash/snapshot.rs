@@ -168,14 +168,6 @@ impl HashSnapshot {
         None
     }
 
-    /// If `whole` is true, no value except a list is split across chunks, so that builds before feature level 4 can
-    /// read the snapshot. Must be called before the first `serialise_slot`.
-    #[must_use]
-    pub fn with_whole_values(self, whole: bool) -> Self {
-        self.shared.writer.lock().whole_values = whole;
-        self
-    }
-
     /// Returns whether the last value of a chunk continues in the next chunk.
     pub fn is_unfinished(chunk: &[u8]) -> bool {
         chunk::is_unfinished(chunk)

@@ -34,7 +34,7 @@ use std::io::{self, Write};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, RwTxn, WithoutTls};
@@ -48,7 +48,6 @@ use super::options::{LogSync, RowOptions, process_memory_bytes};
 use super::pinned::{Pinned, PinnedStore};
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
 use super::writer;
-use crate::level::Level;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 use crate::{disk, fail_point};
@@ -91,8 +90,6 @@ pub(super) struct BTreeStore {
     /// Held during a commit, when the file may be ahead of `last`. Holds the compact copy that `shrink` is building.
     committing: Mutex<Option<Mirror>>,
     peak_row_bytes: AtomicU64,
-    /// Whether the feature level allows deferring slot index rows to the `journal`.
-    may_defer: AtomicBool,
     map_bytes: u64,
     damage: DamageReport,
     directory: PathBuf,
@@ -130,8 +127,8 @@ impl BTreeStore {
         let journal = Journal::load(&tree)?;
         let (last, committing) = (RwLock::new(Commit::new(tree, journal, &env)?), Mutex::new(None));
         let (map_bytes, log) = (env.info().map_size as u64, options.log.clone());
-        let (peak_row_bytes, may_defer, directory) = (AtomicU64::new(0), AtomicBool::new(false), path.to_owned());
-        Ok(Self { env, table, file, last, committing, peak_row_bytes, may_defer, map_bytes, damage, directory, log })
+        let (peak_row_bytes, directory) = (AtomicU64::new(0), path.to_owned());
+        Ok(Self { env, table, file, last, committing, peak_row_bytes, map_bytes, damage, directory, log })
     }
 
     fn last(&self) -> Arc<Commit> {
@@ -235,12 +232,8 @@ impl OrderedStore for BTreeStore {
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
         let share_bytes = process_memory_bytes() / JOURNAL_MEMORY_DIVISOR / writer::count() as u64;
         let bytes = self.last().tree.row_count().saturating_mul(JOURNAL_ROW_BYTES).min(share_bytes);
-        let has_journal = bytes >= JOURNAL_MIN_BYTES && self.may_defer.load(Relaxed) && !self.lacks_checksums();
+        let has_journal = bytes >= JOURNAL_MIN_BYTES && !self.lacks_checksums();
         self.write_deferring(rows, removed, if has_journal { bytes } else { 0 })
-    }
-
-    fn set_level(&self, level: Level) {
-        self.may_defer.store(level >= Level::SLOT_JOURNAL, Relaxed);
     }
 
     fn sync_job(&self) -> SyncJob {

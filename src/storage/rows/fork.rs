@@ -23,7 +23,7 @@ impl RowEngine {
         let borrowed = Borrowed::default();
         let files = Box::new(PinnedStore(borrowed.clone()));
         let empty = Self::open(files, Path::new(""), self.order, NO_FLUSH).expect("there are no files to read yet");
-        Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), level: self.level, ..empty }
+        Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), ..empty }
     }
 
     /// Returns a private engine with the current state of all keys, usable without the store's lock. Unlike
@@ -33,7 +33,6 @@ impl RowEngine {
         Ok(Self {
             overlay: self.overlay.copy(),
             heads: self.heads.copy_unwritten(),
-            level: self.level,
             encoding: self.encoding.clone(),
             users: self.users.clone(),
             ..Self::with_state(self.files.pin()?, &self.directory, (self.order, NO_FLUSH), state)

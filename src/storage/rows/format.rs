@@ -662,7 +662,7 @@ pub(super) enum Garbage {
     Database(Physical),
     /// A consumer group, by the stream's version and the group's ID.
     Group(u64, u64),
-    /// A stream's entries and nodes up to an ID, by the stream's version. Needs feature level 8.
+    /// A stream's entries and nodes up to an ID, by the stream's version.
     Trimmed(u64, StreamId),
 }
 

@@ -137,7 +137,6 @@ use store::{OrderedStore, Rows};
 use writer::Writer;
 
 use super::{EncodingSettings, Engine, StorageError, StorageResult};
-use crate::level::Level;
 use crate::limits::{ENTRIES_UNDER_WAY_MAX, UNWRITTEN_ROWS_MAX_BYTES};
 
 /// The overlay is written to the files when it reaches `rows` or `bytes`.
@@ -211,8 +210,6 @@ pub struct RowEngine {
     loading: bool,
     /// Where the sweep starts to look for garbage rows, each of which names deleted data that still has rows.
     garbage: Front,
-    /// The feature level, which limits the row formats that may be written.
-    pub(super) level: Level,
     removed: RemovedElements,
     first_times: FirstTimes,
     /// The cached size of the files. Cleared whenever they are written.
@@ -296,7 +293,6 @@ impl RowEngine {
             entry_open: false,
             loading: false,
             garbage: Front::default(),
-            level: Level::FIRST,
             removed: RemovedElements::default(),
             first_times: FirstTimes::default(),
             file_bytes: OnceLock::new(),
@@ -474,7 +470,6 @@ impl RowEngine {
         self.databases.written();
         self.overlay.put(STATE_ROW.to_vec(), self.state().encode());
         self.lender.before_write(&*self.files);
-        self.files.set_level(self.level);
     }
 
     fn state(&self) -> StateRow {

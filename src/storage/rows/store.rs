@@ -5,7 +5,6 @@ use std::path::Path;
 
 use super::format::RowRange;
 use super::options::RowOptions;
-use crate::level::Level;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 
@@ -50,8 +49,6 @@ pub(super) trait OrderedStore: Send + Sync {
     /// Atomically deletes the ranges and then applies `rows`. Views opened afterwards see the batch. In a B+ tree it
     /// survives a process crash at once; in an LSM tree only once its memtable is flushed, as by a sync job.
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
-    /// Sets the feature level, which limits the formats that later writes may use.
-    fn set_level(&self, _level: Level) {}
     /// Returns a job that makes all writes so far durable, but never ahead of the log. In an LSM tree, do not call this
     /// concurrently with a write. The job itself needs no lock, and may run concurrently with reads and writes.
     fn sync_job(&self) -> SyncJob;

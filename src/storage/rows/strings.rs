@@ -1,6 +1,7 @@
-//! Strings as rows. A short string is stored in the row of its key. From feature level 8 on, a long one is a collection
-//! of pages, so that a command accesses only the pages that it needs. A missing page, and the missing end of a short
-//! page, read as zeros.
+//! Strings as rows. A short string is stored in the row of its key. A long one is a collection of pages, so that a
+//! command accesses only the pages that it needs. A missing page, and the missing end of a short page, read as zeros.
+//!
+//! In files from before feature level 8, a string of any length may be in one row, until it is next written.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -11,7 +12,6 @@ use super::format::{
 };
 use super::known::{Known, expires_at};
 use super::overlay::Merged;
-use crate::level::Level;
 use crate::storage::strings::{Patch, StringRead, VisitPiece, apply};
 use crate::storage::{Address, Expiry, Kind, StorageError, StorageResult, StringValue};
 use crate::types::UnixMs;
@@ -169,7 +169,7 @@ impl RowEngine {
     /// Sets a key to the string in `meta`, replacing any value. Splits a long string into pages.
     #[inline]
     pub(super) fn put_bytes(&mut self, at: Address<'_>, old: Option<Known>, meta: Meta<'_>) -> StorageResult<()> {
-        if meta.body.len() <= WHOLE_MAX_BYTES || self.level < Level::PAGED_STRINGS {
+        if meta.body.len() <= WHOLE_MAX_BYTES {
             return self.replace(at, old, Some(&meta));
         }
         let pages = self.put_pages(old, meta.body)?;
@@ -189,7 +189,7 @@ impl RowEngine {
             Body::Paged(pages) => pages,
             Body::Whole(value) => {
                 let mut value = value.into_bytes().into_owned();
-                if value.len().max(end) <= PATCHED_MAX_BYTES || self.level < Level::PAGED_STRINGS {
+                if value.len().max(end) <= PATCHED_MAX_BYTES {
                     patches.iter().for_each(|&patch| apply(&mut value, patch));
                     let meta = Meta { expires_at, edited: true, ..Meta::new(Shape::Bytes, at.key, &value) };
                     return self.replace(at, old, Some(&meta));
@@ -279,7 +279,6 @@ mod tests {
         for (seed, name) in (1..).zip(["lsm", "btree"]) {
             let (dir, rng, key) = (tempfile::tempdir().unwrap(), &mut Rng::new(seed), at(b"key"));
             let (mut engine, mut model) = (open_watched(name, dir.path()).0, Vec::new());
-            engine.level = Level::PAGED_STRINGS;
             engine.set_string(key, b"", Expiry::Clear, NOW).unwrap();
             for index in 1..=400 {
                 let before = model.clone();
@@ -316,22 +315,24 @@ mod tests {
     }
 
     #[test]
-    fn a_long_row_stays_until_a_patch_at_level_8() {
+    fn a_patch_splits_a_long_row_into_pages() {
         for name in ["lsm", "btree"] {
             let (dir, key) = (tempfile::tempdir().unwrap(), at(b"key"));
             let (mut engine, watch) = open_watched(name, dir.path());
             let (mut model, expiry) = (random_bytes(&mut Rng::new(1), 500 * PAGE_BYTES), UnixMs(5000));
-            engine.set_string(key, &model, Expiry::At(expiry), NOW).unwrap();
-            for (index, level, pages) in [(1, 7, 0), (2, 8, 500), (3, 8, 500)] {
+            let row = Meta { expires_at: Some(expiry), ..Meta::new(Shape::Bytes, key.key, &model) };
+            engine.replace(key, None, Some(&row)).unwrap();
+            engine.commit(1).unwrap();
+            assert_eq!(rows_tagged(&engine, b'E'), 0, "{name}");
+            for index in [2, 3] {
                 watch.take();
-                engine.level = Level(level);
                 apply(&mut model, (index * 100_000, b"patch"));
                 engine.write_string(key, NOW, &[(index * 100_000, b"patch")]).unwrap();
                 engine.commit(index as u64).unwrap();
                 sync(&mut engine);
                 let (read, written) = watch.take();
                 assert!(index != 3 || read + written <= 6, "{name}: {read} rows read, {written} written");
-                assert_eq!(rows_tagged(&engine, b'E'), pages, "{name}");
+                assert_eq!(rows_tagged(&engine, b'E'), 500, "{name}");
                 assert!(engine.string(key, NOW).unwrap().unwrap().into_bytes() == model, "{name}");
                 assert_eq!(engine.meta(key, NOW).unwrap().unwrap().expires_at, Some(expiry));
             }
@@ -342,7 +343,6 @@ mod tests {
     fn a_patch_of_an_expired_string_starts_from_zeros_and_stores_one_page() {
         let (dir, key) = (tempfile::tempdir().unwrap(), at(b"key"));
         let mut engine = RowEngine::open_btree(dir.path()).unwrap();
-        engine.level = Level::PAGED_STRINGS;
         engine.set_string(key, &vec![1; 2 << 20], Expiry::At(UnixMs(1)), UnixMs(0)).unwrap();
         engine.write_string(key, NOW, &[(500 << 20, b"x")]).unwrap();
         engine.commit(1).unwrap();

@@ -61,8 +61,7 @@ impl RowEngine {
         self.files.lacks_checksums()
     }
 
-    /// Atomically adds checksums to the next `bytes_max` bytes of rows that lack them. Afterwards, builds without
-    /// feature level 5 cannot read the files.
+    /// Atomically adds checksums to the next `bytes_max` bytes of rows that lack them.
     pub fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
         self.finish_batch()?;
         self.file_bytes.take();

@@ -97,11 +97,8 @@ impl Store {
         self.lsm.as_ref()?.reclaim_job(fill)
     }
 
-    /// Sets the feature level, which limits the row formats that the engines may write.
-    #[inline]
-    pub(crate) fn set_row_level(&mut self, level: Level) {
-        self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.level = level);
-    }
+    /// Has no effect: the engines write the same row formats at every level.
+    pub(crate) fn set_row_level(&mut self, _level: Level) {}
 
     /// Estimates the size of `count` elements of the collection at a key. Returns 0 if the key is in memory.
     pub(crate) fn bytes_of_elements(&self, at: Address<'_>, count: u64, samples: usize) -> u64 {

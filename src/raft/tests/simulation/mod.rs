@@ -41,7 +41,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::FsyncPolicy;
-use crate::level::Level;
 use faults::Faults;
 pub(in crate::raft) use runtime::{SeededRng, seeded_rng};
 use world::World;
@@ -220,7 +219,6 @@ fn one_simulation() {
     let defect = Defect::ALL.into_iter().find(|known| known.name() == defect).unwrap_or(Defect::None);
     let is_changing = std::env::var("KVORUM_SIMULATION_MEMBERS").is_ok_and(|name| name == Members::Changing.name());
     let members = if is_changing { Members::Changing } else { Members::Fixed };
-    Level::INTEGRITY.enforce();
     // Use a new thread, whose thread-local random state is not initialised yet.
     let thread = std::thread::spawn(move || {
         chance::seed(seed);

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Stage, State};
 use crate::command::{Access, CommandSpec, Databases, Flags, Group, keys_of};
-use crate::level::Level;
 use crate::limits::ENTRY_TARGET_BYTES;
 use crate::shard::Shard;
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber, changed_keys};
@@ -163,18 +162,14 @@ impl Proposer {
         if !shard.events.blocked.any() || shard.counters.import.is_held() {
             return false;
         }
-        let Some((header, records)) = Header::read(payload).ok().filter(|it| it.0.level >= Level::REDIS_8) else {
-            return false;
-        };
+        let Ok((header, records)) = Header::read(payload) else { return false };
         let (databases, mut state) = (shard.shared().databases, shard.events.blocked.state.lock());
         let offered = shard.queue.with_proposal(header.sequence, |proposal| {
             let has_writes = proposal.ops.iter().any(|op| matches!(op, Op::Write { spec } if may_serve(spec)));
             let mut supplies =
                 if has_writes { Supplies::of(&state, proposal, records, databases) } else { Supplies::default() };
-            if header.level >= Level::ORDER {
-                for ((db, key), supply) in proposal.calls.iter().flat_map(|call| &call.supplies.by_key) {
-                    supplies.add(&state, (*db, key), *supply);
-                }
+            for ((db, key), supply) in proposal.calls.iter().flat_map(|call| &call.supplies.by_key) {
+                supplies.add(&state, (*db, key), *supply);
             }
             let Supplies { by_key, mut points } = supplies;
             if is_decided {
@@ -231,7 +226,7 @@ impl State {
                 chosen.push(*order);
                 // A chosen BLMOVE may serve another client in turn. Cycles end because no client is chosen twice.
                 let moved = Supply { clients: 1, ..supply };
-                supplies.extend(client.batch.pushes().into_iter().map(|push| ((push.db, push.key), moved)));
+                supplies.extend(client.batch.pushes().into_iter().map(|key| (key, moved)));
             }
         }
         (chosen, is_guess)

@@ -151,7 +151,7 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 }
 
 impl Probe {
-    /// Creates a probe that waits until the clients with a claim on `key` have had their turn. Requires level 6.
+    /// Creates a probe that waits until the clients with a claim on `key` have had their turn.
     pub fn of_claims(db: Db, key: &[u8]) -> Self {
         Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
     }

@@ -315,7 +315,6 @@ impl<'a> BlockingRequest<'a> {
             is_read,
             disk_elements,
             again: false,
-            is_speculative: false,
             is_leaving: false,
             group,
         };
@@ -450,9 +449,7 @@ impl<'a> BlockingRequest<'a> {
             };
             held_until = None;
             place.has_run.store(true, Ordering::Relaxed);
-            // Do not return WRONGTYPE from a speculative attempt. The keys are checked again below instead.
-            let is_refused = shard.events.blocked.was_speculative(place.order) && outcome.is_wrong_type();
-            if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {
+            if !matches!(outcome, CommandOutcome::Nothing) {
                 return Some(Blocked::Served(replies));
             }
             replies = ReplyBuffer::default();
@@ -464,7 +461,7 @@ impl<'a> BlockingRequest<'a> {
                 // The entries seen at registration are gone, and `$` was never resolved, so start over.
                 return None;
             }
-            if shard.events.blocked.set_idle(place.order) || is_refused {
+            if shard.events.blocked.set_idle(place.order) {
                 shard.serve_keys(&place.keys, None);
             }
         }

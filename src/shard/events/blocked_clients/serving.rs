@@ -1,6 +1,6 @@
 //! Serves the blocked clients whose keys have data.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,6 @@ use crate::command::{Handler, ReadContext};
 use crate::ordered::IntoTree;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
-use crate::shard::queue::command_batch::{CommandBatch, Push};
 use crate::shard::read::store_lock::read_unless_stuck;
 use crate::shard::space::forecast::takes_much;
 use crate::storage::Kind;
@@ -124,38 +123,6 @@ impl Shard {
             }
         }
         true
-    }
-
-    /// Below level 5: queues the commands of clients blocked on keys that `batch` pushes to, right after the batch.
-    pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
-        let mut pushes: VecDeque<Push> = batch.pushes().into();
-        if pushes.is_empty() || self.counters.import.is_held() {
-            return;
-        }
-        let mut state = self.events.blocked.state.lock();
-        let State { clients, keys, busy, .. } = &mut *state;
-        while let Some(push) = pushes.pop_front() {
-            let Some(orders) = keys.get(push.db, &push.key) else { continue };
-            let mut left = push.elements_max;
-            for order in orders {
-                if left == 0 {
-                    break;
-                }
-                let Some(client) = clients.get_mut(order) else { continue };
-                if client.stage != Stage::Idle || client.kind != push.kind || client.has_own_task(self) {
-                    continue;
-                }
-                if !client.serve(self, false) {
-                    self.events.blocked.retry.store(true, Ordering::Relaxed);
-                    return;
-                }
-                busy.insert(*order);
-                client.is_speculative = true;
-                left -= 1;
-                // A served BLMOVE may serve another client in turn. Cycles end because no client is served twice.
-                pushes.extend(client.batch.pushes());
-            }
-        }
     }
 }
 

@@ -1,9 +1,8 @@
 //! Decodes the commands of a batch from their records.
 
 use super::{CommandBatch, Op};
-use crate::command::{Access, CommandSpec, Flags, Group, keys_of};
+use crate::command::{Access, CommandSpec, Group, keys_of};
 use crate::shard::log_entry::{Record, Records};
-use crate::storage::Kind;
 use crate::types::Db;
 
 pub(crate) struct Step {
@@ -22,16 +21,6 @@ impl Step {
 pub struct Request {
     pub(crate) steps: Vec<Step>,
     pub(crate) is_transaction: bool,
-}
-
-pub(in crate::shard) struct Push {
-    pub(in crate::shard) db: Db,
-    pub(in crate::shard) key: Vec<u8>,
-    /// The type that the key's value will have.
-    pub(in crate::shard) kind: Kind,
-    /// Below level 5: the number of blocked clients to queue right after the batch. If the command adds more elements
-    /// than this, further clients are served after its entry is applied.
-    pub(in crate::shard) elements_max: usize,
 }
 
 impl CommandBatch {
@@ -116,23 +105,18 @@ impl CommandBatch {
     }
 
     /// Returns the keys to which the batch's list and sorted set commands may add elements, in order.
-    pub(in crate::shard) fn pushes(&self) -> Vec<Push> {
+    pub(in crate::shard) fn pushes(&self) -> Vec<(Db, Vec<u8>)> {
         let (mut records, mut args, mut pushes) = (Records::over(&self.log), Vec::new(), Vec::new());
         for op in &self.ops {
             let Op::Write { spec } = op else { continue };
             let Ok(Some(Record::Command { db })) = records.next(&mut args) else { break };
-            let kind = match spec.group {
-                Group::List => Kind::List,
-                Group::SortedSet | Group::Geo => Kind::Zset,
-                _ => continue,
-            };
+            if !matches!(spec.group, Group::List | Group::SortedSet | Group::Geo) {
+                continue;
+            }
             for (at, access) in keys_of(spec, &args).unwrap_or_default() {
-                if matches!(access, Access::Take | Access::Remove | Access::Delete | Access::Read | Access::ReadMeta) {
-                    continue;
+                if !matches!(access, Access::Take | Access::Remove | Access::Delete | Access::Read | Access::ReadMeta) {
+                    pushes.push((db, args[at].to_vec()));
                 }
-                let elements_max = spec.pushed_elements(args.len() - at - 1);
-                let elements_max = if spec.flags.has(Flags::BLOCKING) { 1 } else { elements_max.max(1) };
-                pushes.push(Push { db, key: args[at].to_vec(), kind, elements_max });
             }
         }
         pushes

@@ -165,23 +165,19 @@ fn snapshots_beside_writes_have_the_value_of_their_beginning() {
         let mut rng = Rng::new(1);
         let mut engine = shape.filled();
         let mut running = Vec::new();
-        for whole_values in [false, true] {
+        for _ in 0..2 {
             shape.write_randomly(&mut engine, &mut rng);
-            running.push((engine.begin_snapshot().with_whole_values(whole_values), whole_values, contents(&engine)));
+            running.push((engine.begin_snapshot(), contents(&engine)));
         }
-        for (snapshot, whole_values, expected) in running {
+        for (snapshot, expected) in running {
             shape.write_randomly(&mut engine, &mut rng);
             let mut chunks = Vec::new();
             for chunk in walk(snapshot, &engine) {
                 shape.write_randomly(&mut engine, &mut rng);
                 chunks.push(chunk);
             }
-            if whole_values {
-                assert!(chunks.iter().all(|chunk| chunk[0] == 1), "{shape:?}: an older build reads them");
-            } else {
-                assert!(chunks.len() >= 3 && chunks.iter().all(|chunk| chunk.len() < 280 * 1024), "{shape:?}");
-            }
-            assert!(contents(&load(&chunks)) == expected, "{shape:?}, whole values: {whole_values}");
+            assert!(chunks.len() >= 3 && chunks.iter().all(|chunk| chunk.len() < 280 * 1024), "{shape:?}");
+            assert!(contents(&load(&chunks)) == expected, "{shape:?}");
         }
     }
 }
@@ -287,13 +283,11 @@ fn records_of_a_table_without_pages_count_when_only_the_snapshot_has_them() {
         };
         fill(&mut engine, b'a');
         let all = fields * length..fields * length * 5 / 4;
-        let mut chunks = walk(engine.begin_snapshot().with_whole_values(true), &engine);
+        let mut chunks = walk(engine.begin_snapshot(), &engine);
         assert!(if is_shared { counted() < all.start / 100 } else { all.contains(&counted()) }, "{}", counted());
         fill(&mut engine, b'b');
         assert!(all.contains(&counted()), "{}", counted());
-        let chunk = chunks.next().unwrap();
-        assert!((chunk.capacity()..2 * all.start).contains(&counted()), "{}", counted());
-        assert!(chunks.next().is_none());
+        chunks.by_ref().for_each(drop);
         assert_eq!(counted(), 0);
     }
 }

@@ -156,8 +156,8 @@ pub struct FileReader<R> {
     skipped: Option<streams::Skipped>,
 }
 
-/// Converts a DUMP payload from another server to an older RDB type where that loses nothing, so that RESTORE accepts
-/// it at a lower feature level. Does not verify the checksum. Fails if kvorum cannot store the value.
+/// Converts a DUMP payload from another server to an older RDB type where that loses nothing. Does not verify the
+/// checksum. Fails if kvorum cannot store the value.
 pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
     let (value, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
     Ok(payload(&translate(value, u16::from_le_bytes([footer[0], footer[1]]))?))

@@ -6,7 +6,6 @@
 use super::edit::RowStreamEdit;
 use super::format::{decode_node, entry_row, entry_rows, id_of, node_row, node_rows};
 use super::view::RowStream;
-use crate::level::Level;
 use crate::storage::StorageResult;
 use crate::storage::rows::format::{Garbage, RowRange, after_row};
 use crate::storage::streams::{IdRange, NodeMark};
@@ -48,7 +47,7 @@ impl RowStream<'_> {
 
 impl RowStreamEdit<'_> {
     pub(super) fn leaves_trims_to_sweep(&self) -> bool {
-        self.engine.overlay.len() >= OVERLAY_MAX_ROWS && self.engine.level >= Level::SWEPT_TRIMS
+        self.engine.overlay.len() >= OVERLAY_MAX_ROWS
     }
 
     /// Advances the start of the stream past its first node, without deleting any rows.

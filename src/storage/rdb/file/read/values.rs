@@ -1,7 +1,7 @@
 //! Reads the raw bytes of one value from a file, parsing only enough to find its end.
 //!
 //! Streams of Redis 8.6 and later, and expiring hashes of Valkey or of Redis's release candidates, are converted to the
-//! types of Redis 7.2 or 7.4 where possible, so that a partly upgraded cluster can load them.
+//! types of Redis 7.2 or 7.4 where possible.
 
 use std::io::Read;
 use std::ops::Range;
