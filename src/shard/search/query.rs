@@ -228,7 +228,7 @@ impl Task {
     ) -> Result<Output> {
         let level = if let Task::RunAtLevel(.., level) = self { Level(*level) } else { Level::LAST_RELEASE };
         let parse = |command: &[Vec<u8>]| {
-            Request::parse(&index.definition.as_of(version), &Vec::from_iter(command.iter().map(Vec::as_slice)), level)
+            Request::parse(&index.definition.as_of(version), &Vec::from_iter(command.iter().map(Vec::as_slice)))
         };
         Ok(match self {
             Task::Statistics(command) => Output::Statistics(parse(command)?.statistics(index, scope, budget)?),
