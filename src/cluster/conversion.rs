@@ -97,8 +97,6 @@ impl ClusterNode {
     ) -> anyhow::Result<Changes> {
         let mut layout = lay_out(id, vec![record], server.shards.len(), replicas)?;
         layout.ring = Ring::of_standalone(&layout.shards.keys().copied().into_set());
-        layout.began_with_member_ports = Level::REDIS_8.is_in_force();
-        layout.began_with_cluster_scope = Level::CLUSTER_SCOPE.is_in_force();
         let mut changes = layout.creation()?;
         changes.extend(layout.shards.keys().map(|shard| (founded_name(*shard), Some(Vec::new()))));
         // Start the cluster at the feature level in force, because the logs already contain entries of that level.

@@ -1,7 +1,7 @@
 //! Prepares the nodes' reported free space for the planner: subtracts what the moves in flight will use, and computes
 //! the growth from pending slot migrations.
 //!
-//! A node that reports no figures, such as one that runs an older build, is treated as having unlimited space.
+//! A node that reports no figures is treated as having unlimited space.
 
 use super::resources::Resources;
 use crate::cluster::metadata::records::Move;

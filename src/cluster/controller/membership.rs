@@ -16,7 +16,6 @@ use crate::cluster::node::{ClusterNode, ask, services};
 use crate::cluster::plan::{Step, next_step, plan_voters};
 use crate::codec::{Decode, Encode};
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::ordered::{ColdSort, IntoTree};
 use crate::raft::rebuild::{self, Promise};
 use crate::raft::{Group, Members, MembershipError, Role};
@@ -61,7 +60,7 @@ fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) 
     let mut wanted = match (state.shards.get(&id), state.moves.get(&id)) {
         (Some(shard), None) => shard.replicas.clone(),
         (Some(shard), Some(record)) if !record.is_aborted => record.planned.applied_to(&shard.replicas),
-        (None, _) if id == METADATA_GROUP && state.level >= Level::MEMBERSHIP => plan_voters(&state.view(), voters),
+        (None, _) if id == METADATA_GROUP => plan_voters(&state.view(), voters),
         _ => voters.iter().copied().collect(),
     };
     wanted.cold_sort_by_key(|node| !state.may_lead(*node));

@@ -20,7 +20,6 @@ use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
 use crate::cluster::node::reports::Report;
 use crate::cluster::node::{ClusterNode, ask, services};
 use crate::cluster::restore::{self, NoSource, StillNeeded};
-use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::raft::log::OnlyVoter;
 use crate::raft::note_damage;
@@ -175,8 +174,7 @@ impl ClusterNode {
         let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
         // The other node may have missed the end of joint consensus, after which this node committed entries alone.
-        let may_be_joint = self.bus.newest_level_of(other)? >= Level::MEMBERSHIP;
-        if may_be_joint && !self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.uniform.contains(&group) {
+        if !self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.uniform.contains(&group) {
             return None;
         }
         let promise = self.ask_all(&[other], &ask::Question::Promise { group: group.0 }).await.remove(&other)?;

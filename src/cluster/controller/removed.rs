@@ -1,4 +1,4 @@
-//! Keeps a removed node's metadata current. Requires feature level 5.
+//! Keeps a removed node's metadata current.
 //!
 //! A removed node forwards its clients' commands until it is stopped, so it needs the current users, settings and
 //! routes. It is no longer in the metadata group, so it fetches copies from a member.
@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::error::ServiceError;
 use crate::cluster::metadata::records::Map;
 use crate::cluster::node::{ClusterNode, services};
-use crate::level::Level;
 use crate::runtime;
 use crate::types::NodeId;
 
@@ -25,8 +24,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
 }
 
 async fn copy_if_newer(node: Arc<ClusterNode>, _: NodeId, epoch: u64) -> Result<Option<Map>, ServiceError> {
-    let metadata = node.metadata().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed());
-    let metadata = metadata.ok_or(ServiceError::NoCopies)?;
+    let metadata = node.metadata().filter(|_| !node.is_removed()).ok_or(ServiceError::NoCopies)?;
     // A partitioned member must fail the request, or the removed node would keep polling it.
     node.current_state().await?;
     let mut watch = metadata.watch();
@@ -39,9 +37,7 @@ async fn follow_forever(node: Weak<ClusterNode>) {
         tokio::time::sleep(PAUSE).await;
         let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
         let Some(metadata) = node.metadata().filter(|_| node.is_removed()) else { continue };
-        // The feature level may have been raised since the removal, so only the member checks the level in force.
-        let mut members = node.bus.known_nodes();
-        members.retain(|member| node.newest_level_of(*member) >= Some(Level::INTEGRITY));
+        let members: Vec<NodeId> = node.bus.dialled().into_keys().collect();
         let Some(&member) = members.get(attempt % members.len().max(1)) else { continue };
         while !node.is_ending()
             && let Ok(copy) = node.call::<_, Option<Map>>(member, services::METADATA_COPY, &metadata.epoch()).await

@@ -16,7 +16,6 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::closed::Stop;
 use crate::cluster::node::shard_factory::{check_databases, shared};
 use crate::cluster::restore;
-use crate::cluster::shared::old_encodings;
 use crate::raft::note_damage;
 use crate::raft::rebuild::{self, Promise};
 use crate::runtime;
@@ -65,7 +64,6 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
                 is_arriving: is_arriving(node, state, *id),
                 take_keeps_failing: node.closed.take_keeps_failing(*id),
             };
-            old_encodings::repeat(node, state, *id);
             runtime::spawn(open(Arc::clone(node), wanted));
         }
     }

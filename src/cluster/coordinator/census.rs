@@ -15,7 +15,6 @@ use crate::cluster::migration::sync_majority;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::Capacity;
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::join_all;
 use crate::shard::Shard;
@@ -47,9 +46,6 @@ type Standings = VecMap<ShardId, Standing>;
 impl Census {
     /// Collects the information that the current metadata calls for, and retires the outgoing shards without slots.
     pub(in crate::cluster) async fn take(node: &ClusterNode, state: &ClusterState) -> Self {
-        if state.level < Level::SLOTS {
-            return Self::default();
-        }
         let (cores, droppable) = tokio::join!(Self::of_cores(node, state), retire_emptied(node, state));
         Self { droppable, ..cores }
     }

@@ -9,7 +9,6 @@ use crate::cluster::metadata::state::LayoutError;
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::shared::error::SharedError;
 use crate::datadir::DataDirError;
-use crate::level::Level;
 use crate::limits::SHARDS_MAX;
 use crate::raft::MembershipError;
 
@@ -34,8 +33,6 @@ pub enum JoinError {
     DuplicateNode(String),
     #[error("the metadata is not open")]
     MetadataNotOpen,
-    #[error("node {0} did not report its core count in time")]
-    CoresUnknown(String),
     #[error("node {0} did not report its feature level in time")]
     LevelUnknown(String),
     /// The invited node's reason for refusing.
@@ -109,8 +106,6 @@ pub enum OrderError {
     MayBeDead(String),
     #[error("{0} is already a member: use 'kvorum cluster remove-node'")]
     AlreadyMember(String),
-    #[error("this needs feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
-    NeedsLevel(Level),
     #[error("the number of shards must be between 1 and {SHARDS_MAX}")]
     ShardCount,
     #[error("there is no job {0}; 'kvorum cluster jobs' lists them")]
@@ -149,8 +144,6 @@ pub enum BalanceError {
     Conflict,
     #[error("this node is not in a cluster yet")]
     NoCluster,
-    #[error("this needs feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
-    NeedsLevel(Level),
     #[error("no load is measured while cluster-balance is off")]
     Off,
     /// The coordinator's reason for refusing.

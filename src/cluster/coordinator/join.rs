@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::census::Census;
 use super::error::JoinError;
 use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::keyspace_records::{first_values, wanted_value};
 use crate::cluster::metadata::records::{Choice, NodeRecord, ShardCount, SplitCause};
-use crate::cluster::metadata::state::{ClusterState, lay_out, node_number};
+use crate::cluster::metadata::state::{ClusterState, lay_out, level_value, node_number};
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
-use crate::cluster::plan::{METADATA_VOTERS_MAX, fewest_shards, ideal_shards};
+use crate::cluster::plan::{METADATA_VOTERS_MAX, fewest_shards};
 use crate::cluster::shared::levels;
 use crate::cluster::shared::users::{first_list, has_users, own_users};
 use crate::codec::{Decode, Encode};
@@ -37,9 +36,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long creation waits for nodes and elections.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
-
-/// The default number of shards if some node's build cannot migrate slots.
-const SHARDS_BEFORE_SLOTS: usize = 8;
 
 #[derive(Clone, Debug, Encode, Decode)]
 struct Invitation {
@@ -174,8 +170,13 @@ impl ClusterNode {
             0 => fresh_id(),
             id => id,
         };
-        let with_shards = |shards| lay_out(id, plan.nodes.clone(), shards, plan.replicas);
-        let mut layout = with_shards(plan.shards.unwrap_or(SHARDS_BEFORE_SLOTS))?;
+        let nodes = plan.nodes.len();
+        let shards = plan.shards.unwrap_or_else(|| fewest_shards(nodes, plan.replicas));
+        let mut layout = lay_out(id, plan.nodes.clone(), shards, plan.replicas)?;
+        if plan.shards.is_none() {
+            let cause = (shards > 1).then_some(SplitCause::Nodes);
+            layout.set_shard_count(ShardCount::Chosen(Choice { shards, nodes, cause, ..Choice::default() }));
+        }
         if let Some(state) = self.state() {
             same_cluster(&state, &layout, plan.shards)?;
             return self.wait_for_leaders().await;
@@ -187,24 +188,6 @@ impl ClusterNode {
         }
         self.place(numbers.iter().map(|(node, address)| (*node, address.clone())));
         let level = self.common_level(&layout, deadline).await?;
-        if plan.shards.is_none() && level >= Level::DEMAND {
-            let (nodes, shards) = (plan.nodes.len(), fewest_shards(plan.nodes.len(), plan.replicas));
-            let choice =
-                Choice { shards, nodes, cause: (shards > 1).then_some(SplitCause::Nodes), ..Choice::default() };
-            layout = with_shards(shards)?;
-            layout.set_shard_count(if level >= Level::GROWTH {
-                ShardCount::Chosen(choice)
-            } else {
-                ShardCount::OnDemand(None)
-            });
-        } else if plan.shards.is_none()
-            && let Some(shards) = self.ideal_for(layout.clone(), deadline).await?
-        {
-            layout = with_shards(shards)?;
-            layout.set_shard_count(ShardCount::Automatic);
-        }
-        layout.began_with_member_ports = level >= Level::REDIS_8;
-        layout.began_with_cluster_scope = level >= Level::CLUSTER_SCOPE;
         let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
         // The initial voters are this node, then the others in the order listed.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
@@ -219,8 +202,10 @@ impl ClusterNode {
             Err(error) => return Err(error.into()),
         }
         let mut changes = layout.creation()?;
-        let keyspaces = first_values(&self.factory.rules).into_iter().chain([wanted_value(&self.factory.rules)]);
-        changes.extend(keyspaces.map(|(name, value)| (name, Some(value))));
+        // Every node supports this level. A higher one must first be recorded in all data directories (`levels`).
+        let values = [level_value(Level::LAST_RELEASE), wanted_value(&self.factory.rules)];
+        let values = first_values(&self.factory.rules).into_iter().chain(values);
+        changes.extend(values.map(|(name, value)| (name, Some(value))));
         if level >= Level::SHARED_ACCESS
             && let Some(users) = own_users(self)?
         {
@@ -247,24 +232,6 @@ impl ClusterNode {
             common = common.min(level);
         }
         Ok(common)
-    }
-
-    /// The ideal number of shards for a layout's nodes, or `None` if one of them runs a build that cannot reshard.
-    async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, JoinError> {
-        layout.set_shard_count(ShardCount::Automatic);
-        loop {
-            let census = Census::of_cores(self, &layout).await;
-            if layout.nodes.keys().filter_map(|node| self.newest_level_of(*node)).any(|level| level < Level::SLOTS) {
-                return Ok(None);
-            }
-            match layout.nodes.keys().find(|node| !census.cores.contains_key(node)) {
-                None => return Ok(Some(ideal_shards(&census.capacities(&layout)))),
-                Some(node) if Instant::now() >= deadline => {
-                    return Err(JoinError::CoresUnknown(layout.label(*node)));
-                }
-                Some(_) => tokio::time::sleep(RETRY).await,
-            }
-        }
     }
 
     /// Invites a node, and retries until it has joined.
@@ -313,7 +280,7 @@ impl ClusterNode {
             let reports = Reports::gather(self, &state).await;
             let is_led = |shard: &ShardId| reports.leader(*shard).is_some() && state.founded.contains(shard);
             let missing = state.shards.keys().filter(|shard| !is_led(shard)).count();
-            let have_reported = state.level < Level::MEMBERSHIP || !state.details.is_empty();
+            let have_reported = !state.details.is_empty();
             let is_late = Instant::now() >= deadline;
             let is_ready = |node: &NodeId| state.held_by(*node).all(|shard| reports.is_healthy(shard, *node));
             let are_ready = reports.nodes.keys().all(is_ready);

@@ -37,7 +37,6 @@ use crate::cluster::metadata::{Metadata, Transaction};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::runtime::{self, join_all};
 
 /// The interval between rounds when the cluster is idle.
@@ -55,7 +54,7 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
         tokio::time::sleep(ROUND_MIN).await;
         let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
         let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
-        let Some((metadata, state)) = leading.zip(node.state().filter(|state| state.level >= Level::MEMBERSHIP)) else {
+        let Some((metadata, state)) = leading.zip(node.state()) else {
             (detector, last_round) = (Detector::default(), Instant::now());
             continue;
         };

@@ -18,7 +18,6 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::{Memory, Reports};
 use crate::cluster::shared::users::share_own;
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::limits::SHARDS_MAX;
 use crate::types::NodeId;
 
@@ -205,19 +204,15 @@ fn begin_departure(state: &mut ClusterState, kind: JobKind, node: NodeId) -> u64
 }
 
 fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, OrderError> {
-    if state.level < Level::SLOTS {
-        return Err(OrderError::NeedsLevel(Level::SLOTS));
-    }
     if matches!(count, ShardCount::Pinned(count) if !(1..=SHARDS_MAX).contains(&usize::from(count))) {
         return Err(OrderError::ShardCount);
     }
     state.set_shard_count(match (count, state.sharding.count) {
         (ShardCount::Automatic, same @ (ShardCount::OnDemand(_) | ShardCount::Chosen(_))) => same,
         // With `nodes: 0`, the next sizing decision treats all nodes as newly added, and so chooses the number again.
-        (ShardCount::Automatic, _) if state.level >= Level::GROWTH => {
+        (ShardCount::Automatic, _) => {
             ShardCount::Chosen(Choice { shards: state.staying_shards(), nodes: 0, ..Choice::default() })
         }
-        (ShardCount::Automatic, _) if state.level >= Level::DEMAND => ShardCount::OnDemand(None),
         _ => count,
     });
     Ok(state.resharding_job().unwrap_or_else(|| resharding::begin_job(state)))
@@ -345,10 +340,7 @@ impl ClusterNode {
                 return Err(OrderError::Removed);
             }
             match self.current_state().await {
-                Ok(state) if state.level >= Level::MEMBERSHIP => return Ok((*state).clone()),
-                Ok(_) => {
-                    return Err(OrderError::NeedsLevel(Level::MEMBERSHIP));
-                }
+                Ok(state) => return Ok((*state).clone()),
                 Err(why) if Instant::now() >= deadline => return Err(why.into()),
                 Err(_) => tokio::time::sleep(RETRY).await,
             }

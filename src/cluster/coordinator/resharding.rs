@@ -15,17 +15,16 @@ use super::census::Census;
 use super::sizing;
 use super::survey::Survey;
 use crate::cluster::metadata::records::{JobKind, JobState, ShardCount, ShardRecord, Split, SplitCause};
-use crate::cluster::metadata::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, moves};
+use crate::cluster::metadata::ring::{DEFAULT_WEIGHT, moves};
 use crate::cluster::metadata::state::{ClusterState, shard_hex};
 use crate::cluster::plan::{choose_retiring, fewest_shards, ideal_shards, place_shards, wanted_shards};
-use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::shard::Claim;
 use crate::types::{NodeId, ShardId, Slot};
 
 /// Takes the steps that are due towards the desired number of shards.
 pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census) {
-    if state.level < Level::SLOTS || state.sharding.count == ShardCount::AsCreated {
+    if state.sharding.count == ShardCount::AsCreated {
         return;
     }
     let is_emptied = |id: &&ShardId| state.sharding.going.contains(id) && state.owners.slots_of(**id).is_empty();
@@ -144,7 +143,7 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
     };
     let mut added =
         state.running_jobs().filter(|(_, job)| job.kind == JobKind::AddNode).filter_map(|(_, job)| job.node);
-    if state.level >= Level::GROWTH && added.any(|id| is_joining(&id)) {
+    if added.any(|id| is_joining(&id)) {
         return;
     }
     drop(added);
@@ -176,12 +175,7 @@ pub(super) fn add_to_ring(state: &mut ClusterState) {
     let mean = weights.iter().sum::<u64>() / weights.len().max(1) as u64;
     let weight = u32::try_from(mean).unwrap_or(DEFAULT_WEIGHT);
     let coming = std::mem::take(&mut state.sharding.coming);
-    let added = if state.level >= Level::FEW_MIGRATIONS {
-        state.ring.grow(&coming, weight)
-    } else {
-        coming.into_iter().try_for_each(|id| state.ring.add(id, weight, DEFAULT_VIRTUAL_NODES))
-    };
-    added.expect("the shards are new, and there are more slots than shards");
+    state.ring.grow(&coming, weight).expect("the shards are new, and there are more slots than shards");
 }
 
 /// Deletes a shard without slots from the metadata. Its nodes then delete their replicas.
@@ -212,15 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn new_shards_take_one_range_each_from_level_5() {
-        let ranges_at = |level| {
-            let mut state = ClusterState { level, ..four_shards() };
-            state.sharding.coming = (5..=8).map(ShardId).collect();
-            add_to_ring(&mut state);
-            state.ring.ranges().len()
-        };
-        assert_eq!(ranges_at(Level::FEW_MIGRATIONS), 8);
-        assert!(ranges_at(Level::SLOTS) > 8);
+    fn new_shards_take_one_range_each() {
+        let mut state = four_shards();
+        state.sharding.coming = (5..=8).map(ShardId).collect();
+        add_to_ring(&mut state);
+        assert_eq!(state.ring.ranges().len(), 8);
     }
 
     #[test]

@@ -6,7 +6,6 @@ use crate::cluster::metadata::records::{Choice, JobKind, ShardCount, Split, Spli
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Health, ReplicaHealth};
 use crate::cluster::plan::sizing::Facts;
-use crate::level::Level;
 use crate::stats::crossing::Requests;
 
 /// For `Facts::data_fullness`, used memory counts only up to this multiple of the data size.
@@ -68,19 +67,15 @@ pub(super) fn is_stable(state: &ClusterState, survey: &Survey) -> bool {
 pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
     let Some(before) = state.sharding.count.choice() else { return };
     let facts = facts(state, survey);
-    // Without cross-shard transactions, a second shard makes multi-slot requests fail. The first split then happens
-    // only when the number of nodes changes.
-    if facts.nodes != before.nodes || (is_stable(state, survey) && (before.shards > 1 || survey.has_transactions)) {
+    if facts.nodes != before.nodes || is_stable(state, survey) {
         state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));
     }
 }
 
-/// Replaces the sizing rule of level 6 with the current one. Called only for an `Order`, because an upgrade
+/// Replaces a stored [`ShardCount::OnDemand`] with the current rule. Called only for an `Order`, because an upgrade
 /// alone must not migrate slots.
 pub(super) fn adopt(state: &mut ClusterState) {
-    if let ShardCount::OnDemand(split) = state.sharding.count
-        && state.level >= Level::GROWTH
-    {
+    if let ShardCount::OnDemand(split) = state.sharding.count {
         let (shards, nodes) = (state.staying_shards(), Census::default().capacities(state).len());
         let cause = split.map(|split| split.cause);
         state.set_shard_count(ShardCount::Chosen(Choice { shards, nodes, cause, ..Choice::default() }));

@@ -8,7 +8,6 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::View;
 use crate::cluster::plan::sizing::Load;
-use crate::level::Level;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
@@ -22,7 +21,6 @@ pub(super) struct Survey {
     pub(super) bytes_per_second: u64,
     pub(super) half_life_ms: i64,
     pub(super) shard_max_bytes: u64,
-    pub(super) has_transactions: bool,
     /// Set only on the coordinator, and only while balancing is automatic.
     pub(super) load: Option<Load>,
 }
@@ -38,7 +36,6 @@ impl Survey {
             bytes_per_second: settings.unsigned(Setting::SnapshotBytesPerSecond),
             half_life_ms: settings.int(Setting::ClusterBalanceHalfLife),
             shard_max_bytes: settings.unsigned(Setting::ClusterShardMaxBytes),
-            has_transactions: settings.bool(Setting::CrossShardTransactions),
             load: *node.coordinator.load.lock(),
         }
     }
@@ -63,7 +60,7 @@ impl Survey {
         let mut nodes = self.reports.nodes.iter().filter(|(node, _)| !state.is_leaving(**node));
         let full =
             nodes.find(|(node, it)| (it.is_over_memory || it.is_disk_full) && bytes_of(added) < bytes_of(**node) / 4);
-        full.map(|(node, _)| *node).filter(|_| state.level >= Level::GROWTH)
+        full.map(|(node, _)| *node)
     }
 
     pub(super) fn view(&self, state: &ClusterState) -> View {

@@ -17,7 +17,6 @@ use tokio::sync::Notify;
 use crate::bus::{Body, Class, Incoming, Target};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
-use crate::level::Level;
 use crate::ordered::VecMap;
 use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
@@ -58,7 +57,7 @@ async fn watch(node: Weak<ClusterNode>, notices: Arc<Notices>) {
             () = notices.has_new_node.notified() => {}
         }
         let Some(node) = node.upgrade() else { return };
-        if node.log.is_disk_full() && Level::INTEGRITY.is_in_force() {
+        if node.log.is_disk_full() {
             announce(&node);
         }
         notices.times.lock().retain(|_, heard| heard.elapsed() < NOTICE_TTL);

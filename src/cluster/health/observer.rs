@@ -15,7 +15,6 @@ use crate::bus::{Body, Class, Target};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::Reader;
-use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::raft::{Role, Screen};
 use crate::runtime::join_all;
@@ -33,8 +32,8 @@ const RANGES_MAX: usize = 8;
 /// Serves presence polls.
 ///
 /// The response is little-endian: a u8 that says whether this node is over its memory limit, then the number (u32) and
-/// term (u64) of each shard that it leads. Since level 7, a non-empty request also gets each shard's applied index
-/// (u64). The response may also be empty.
+/// term (u64) of each shard that it leads. A non-empty request also gets each shard's applied index (u64). The
+/// response may also be empty.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let (weak, screen) = (Arc::downgrade(node), Screen::of(&node.bus));
     node.bus.serve(
@@ -68,16 +67,15 @@ fn led_by(node: &ClusterNode, with_indexes: bool) -> Vec<u8> {
     led
 }
 
-/// Decodes [`led_by`] into each shard's ID, its log position, and whether its leader is over its memory limit.
-fn read_led(bytes: &[u8], with_indexes: bool) -> impl Iterator<Item = (ShardId, Position, bool)> {
+/// Decodes the response to [`poll_presence`] into each shard's ID, its log position, and whether its leader is over its
+/// memory limit.
+fn read_led(bytes: &[u8]) -> impl Iterator<Item = (ShardId, Position, bool)> {
     let (is_over, entries) = bytes.split_first().map_or((false, bytes), |(flag, entries)| (*flag != 0, entries));
-    entries.chunks_exact(size_of::<u32>() + size_of::<u64>() * (1 + usize::from(with_indexes))).filter_map(
-        move |entry| {
-            let mut reader = Reader::new(entry, "sign of life");
-            let (id, term, index) = (reader.u32().ok()?, reader.u64().ok()?, reader.u64().unwrap_or(0));
-            Some((ShardId(id), Position { term, index: LogIndex(index) }, is_over))
-        },
-    )
+    entries.chunks_exact(size_of::<u32>() + 2 * size_of::<u64>()).filter_map(move |entry| {
+        let mut reader = Reader::new(entry, "sign of life");
+        let (id, term, index) = (reader.u32().ok()?, reader.u64().ok()?, reader.u64().ok()?);
+        Some((ShardId(id), Position { term, index: LogIndex(index) }, is_over))
+    })
 }
 
 /// Polls the other nodes and tracks the leaders until the node shuts down.
@@ -92,19 +90,17 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         let name = |number: NodeId| state.label(number);
         // Use the bus's list, which includes nodes that are not in the local metadata yet.
         let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
-        let (asked, with_indexes) = (&node, Level::FAILOVER.is_in_force());
-        let asking = others.map(|number| async move { (number, poll_presence(asked, number, with_indexes).await) });
+        let asked = &node;
+        let asking = others.map(|number| async move { (number, poll_presence(asked, number).await) });
         let mut led: VecMap<ShardId, (u64, NodeId, bool)> = VecMap::new();
         let own_terms: Vec<_> = node.shards.all().iter().map(|it| (it.id(), it.leadership().borrow().term)).collect();
         let answers = join_all(asking).await;
         node.peers.set_away(answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).into_set());
         for (number, there) in answers {
-            for (shard, position @ Position { term, .. }, is_over) in
-                there.iter().flat_map(|it| read_led(it, with_indexes))
-            {
+            for (shard, position @ Position { term, .. }, is_over) in there.iter().flat_map(|it| read_led(it)) {
                 let newest = led.entry(shard).or_insert((term, number, is_over));
                 *newest = (*newest).max((term, number, is_over));
-                if with_indexes && newest.0 == term && state.shards.contains_key(&shard) {
+                if newest.0 == term && state.shards.contains_key(&shard) {
                     node.heard_of(shard).lanes.note_position(position);
                 }
             }
@@ -134,14 +130,13 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
     }
 }
 
-/// Polls a node and returns its response. A refusal counts as an empty response.
-async fn poll_presence(node: &ClusterNode, number: NodeId, with_indexes: bool) -> Result<Bytes, BusError> {
+/// Polls a node, asking for the applied indexes too. A refusal counts as an empty response.
+async fn poll_presence(node: &ClusterNode, number: NodeId) -> Result<Bytes, BusError> {
     let peer = Target::Node(number);
-    let answer =
-        match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, vec![1; with_indexes.into()], ROUND).await {
-            Err(BusError::Refused(_)) => Ok(Bytes::new()),
-            answered => answered,
-        };
+    let answer = match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, vec![1_u8], ROUND).await {
+        Err(BusError::Refused(_)) => Ok(Bytes::new()),
+        answered => answered,
+    };
     answer.inspect(|_| node.peers.note_heard(number))
 }
 

@@ -1,5 +1,5 @@
 //! Each node probes each peer one to four times a second, and the two exchange their `Condition` and `Listing`. The
-//! results go into `reachability` and `listings`. Requires feature level 5.
+//! results go into `reachability` and `listings`.
 //!
 //! Probes run on the bus's threads, so a long command does not make a node look unreachable.
 
@@ -16,7 +16,6 @@ use crate::cluster::node::reports::Disk;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::reachability::{Condition, Gossip, Timing};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::limits::DISK_STALLED_AFTER;
 use crate::ordered::{IntoTree, VecMap};
 use crate::raft::Screen;
@@ -72,9 +71,7 @@ async fn probe_forever(node: Weak<ClusterNode>) {
     loop {
         tokio::time::sleep(timing.interval).await;
         let Some(node) = node.upgrade() else { return };
-        let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed()) else {
-            continue;
-        };
+        let Some(state) = node.state().filter(|_| !node.is_removed()) else { continue };
         let members: BTreeSet<NodeId> = state.nodes.keys().copied().into_set();
         let node_timeout = Duration::from_millis(node.factory.settings.unsigned(Setting::NodeTimeout));
         timing = Timing::new(node_timeout, members.len());

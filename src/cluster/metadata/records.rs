@@ -84,11 +84,12 @@ pub enum ShardCount {
     AsCreated,
     /// Set by an operator.
     Pinned(u16),
-    /// Follows the number of nodes and their cores. The meaning of `auto` before level 6.
+    /// Follows the number of nodes and their cores. Stored for `auto` below level 6. An `Order` to use
+    /// `auto` carries this value, but stores `Chosen`.
     Automatic,
-    /// Grows only as far as the nodes and the last split require. The meaning of `auto` at level 6.
+    /// Grows only as far as the nodes and the last split require. Stored for `auto` at level 6.
     OnDemand(Option<Split>),
-    /// Follows the nodes, their free space and the traffic. Requires feature level 7.
+    /// Follows the nodes, their free space and the traffic.
     Chosen(Choice),
 }
 
@@ -136,9 +137,9 @@ pub enum SplitCause {
     Writes,
     /// A leader had no CPU time left.
     LeaderCpu,
-    /// A node ran short of memory or disk. Requires feature level 7.
+    /// A node ran short of memory or disk.
     Room,
-    /// Some nodes would otherwise hold no data. Requires feature level 7.
+    /// Some nodes would otherwise hold no data.
     Nodes,
 }
 
@@ -261,7 +262,7 @@ pub enum Reason {
     Count,
     /// Two nodes have very different amounts of data.
     Size,
-    /// The replica's node, or its partner in an exchange, is overloaded. Requires feature level 4.
+    /// The replica's node, or its partner in an exchange, is overloaded.
     Load,
 }
 

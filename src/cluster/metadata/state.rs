@@ -11,12 +11,12 @@
 //! | `backup/…` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
 //! | `cluster/client-node` | the number of the node at which most requests enter |
-//! | `cluster/data-scope` | empty; present if the cluster was created at level 6 or later |
+//! | `cluster/data-scope` | empty; absent if the cluster was created below level 6 |
 //! | `cluster/first-ring` | the cluster's initial ring, once `cluster/ring` differs from it |
 //! | `cluster/id` | the cluster ID, 16 bytes |
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
-//! | `cluster/level` | the active feature level, one byte; defaults to [`Level::FIRST`] |
-//! | `cluster/member-ports` | empty; present if all nodes supported level 5 when the cluster was created |
+//! | `cluster/level` | the recorded feature level, one byte; defaults to [`Level::FIRST`] |
+//! | `cluster/member-ports` | empty; absent if the cluster was created below level 5 |
 //! | `cluster/paused` | empty; present while no replica moves or slot migrations may start |
 //! | `cluster/replicas` | the replication factor; defaults to the highest replica count of any shard |
 //! | `cluster/restore` | a [`RestoreRecord`], while a backup is being loaded |
@@ -86,7 +86,8 @@ pub struct ClusterState {
     pub id: Option<u128>,
     /// Incremented by every metadata change.
     pub epoch: u64,
-    /// The active feature level, which the builds of all nodes support.
+    /// The recorded feature level. It is below [`Level::LAST_RELEASE`], and so below the level in force, until the
+    /// upgrade of an older cluster is committed.
     pub level: Level,
     /// Whether the cluster was created at a level with member ports, so that firewalls can be expected to allow them.
     pub began_with_member_ports: bool,
@@ -269,7 +270,7 @@ impl ClusterState {
     /// Whether more shards would leave each node with less data. Such a split may briefly exceed `maxmemory`.
     pub fn split_frees_memory(&self) -> bool {
         let staying = self.nodes.keys().filter(|&&node| !self.is_leaving(node) && !self.details(node).is_lost);
-        self.level >= Level::GROWTH && self.sharding.going.is_empty() && staying.count() > self.replication_factor
+        self.sharding.going.is_empty() && staying.count() > self.replication_factor
     }
 
     /// Returns whether a running job of this kind must wait for the current resharding to finish.
@@ -500,7 +501,13 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
     if shards == 0 || shards > SHARDS_MAX {
         return Err(LayoutError::BadShards);
     }
-    let mut state = ClusterState { id: Some(id), replication_factor: replicas, ..ClusterState::default() };
+    let mut state = ClusterState {
+        id: Some(id),
+        replication_factor: replicas,
+        began_with_member_ports: true,
+        began_with_cluster_scope: true,
+        ..ClusterState::default()
+    };
     let mut numbers = Vec::new();
     for record in nodes {
         let number = node_number(&record.name).unwrap_or(NodeId(2));
@@ -607,7 +614,13 @@ mod tests {
         let mut founded = map.clone();
         founded.insert(founded_name(ShardId(3)), Vec::new());
         assert_eq!(ClusterState::read(&founded, 7).unwrap().founded, BTreeSet::from([ShardId(3)]));
+        assert!(back.began_with_member_ports && back.began_with_cluster_scope);
         assert_eq!(back.level, Level::FIRST);
+        for level in (Level::FIRST.0..=Level::newest().0).map(Level) {
+            let mut stored = map.clone();
+            stored.extend([level_value(level)]);
+            assert_eq!(ClusterState::read(&stored, 8).unwrap().level, level);
+        }
         let mut newer = map.clone();
         newer.extend([level_value(Level(99))]);
         let error = ClusterState::read(&newer, 8).unwrap_err();

@@ -19,7 +19,6 @@ use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::balance::WITHDRAWAL_AGE;
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::ordered::VecMap;
 use crate::runtime::join_all;
 use crate::settings::Setting;
@@ -105,9 +104,6 @@ pub(in crate::cluster) async fn describe_delays(
     state: &ClusterState,
     reports: &Reports,
 ) -> Vec<String> {
-    if state.level < Level::SLOTS {
-        return Vec::new();
-    }
     let mut pending = VecMap::<(ShardId, ShardId), usize>::new();
     for (slot, claim) in state.owners.iter() {
         if let Some(target) = state.ring.owner(slot).filter(|target| *target != claim.owner) {

@@ -7,13 +7,10 @@ use crate::cluster::metadata::MetadataError;
 use crate::cluster::metadata::ring::RingError;
 use crate::cluster::node::errors::NodeError;
 use crate::codec::DecodeError;
-use crate::level::Level;
 use crate::storage::StorageError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AssignError {
-    #[error("slot migration needs feature level {0}")]
-    NeedsLevel(Level),
     #[error("the metadata keeps changing concurrently")]
     Contended,
     #[error(transparent)]
@@ -38,8 +35,6 @@ pub(in crate::cluster) enum MigrationError {
     TargetTimeBehind,
     #[error("invalid migration step for a target shard")]
     NotTargetStep,
-    #[error("the target's leader has not yet reached the feature level for slot migration")]
-    TargetLevelTooLow,
     #[error("the target lacks memory or disk space")]
     TargetFull,
     #[error("the outcome of a migration step on the target is unknown")]

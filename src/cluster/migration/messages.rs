@@ -16,7 +16,6 @@ use crate::cluster::capacity::admission::Question;
 use crate::cluster::metadata::owners::Claims;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode, Reader, push_sized};
-use crate::level::Level;
 use crate::shard::slots::{Answer, MigrationId, Step};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, ShardId, SlotSet};
@@ -45,9 +44,9 @@ pub(super) enum Message {
     Sync { index: u64 },
     /// To the metadata leader: record that the shard owns these slots.
     Claim(Claims),
-    /// To any node: forward the request in the data to this node, which the sender cannot reach. Since level 5.
+    /// To any node: forward the request in the data to this node, which the sender cannot reach.
     Relay(NodeId),
-    /// To a replica of the target: reserve, check or release memory and disk space. Requires feature level 5.
+    /// To a replica of the target: reserve, check or release memory and disk space.
     Room(Question),
 }
 
@@ -103,7 +102,7 @@ pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[
 /// Returns the nodes to try, in order, to get a message to `to`. Relays come first if `to` has stopped responding to
 /// polls, because calls over a link that drops all packets do not fail quickly.
 fn first_hops(node: &ClusterNode, to: NodeId) -> Vec<NodeId> {
-    let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force()) else { return vec![to] };
+    let Some(state) = node.state() else { return vec![to] };
     let away = node.peers.away();
     let relays = state.nodes.keys().filter(|other| ![to, node.number].contains(other) && !away.contains(other));
     let mut hops: Vec<NodeId> = relays.copied().take(RELAYS_MAX).collect();

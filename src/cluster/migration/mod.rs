@@ -35,7 +35,6 @@ use self::leader::Leader;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
-use crate::level::Level;
 use crate::raft::{Leadership, Role};
 use crate::runtime;
 use crate::types::{ShardId, SlotSet};
@@ -47,9 +46,6 @@ impl ClusterNode {
         let deadline = tokio::time::Instant::now() + messages::TIMEOUT;
         while tokio::time::Instant::now() < deadline {
             let state = self.current_state().await?;
-            if state.level < Level::SLOTS {
-                return Err(AssignError::NeedsLevel(Level::SLOTS));
-            }
             let mut next = (*state).clone();
             next.ring.assign(slots, shard)?;
             let changes = next.changes_since(&state)?;
@@ -69,7 +65,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 /// Starts the migration jobs for each shard that this node has begun to lead.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     // There is nothing to do until the ring first changes.
-    if !Level::SLOTS.is_in_force() || (state.ring == state.first_ring && state.claims.is_empty() && is_quiet(node)) {
+    if state.ring == state.first_ring && state.claims.is_empty() && is_quiet(node) {
         return;
     }
     let shards = node.shards.all();

@@ -16,7 +16,6 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::{Space, memory_to_load};
-use crate::level::Level;
 use crate::ordered::{ColdSort, VecMap};
 use crate::raft::FsyncPolicy;
 use crate::runtime::{join_all, spawn_on};
@@ -88,8 +87,7 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
 }
 
 impl Reservation {
-    /// Reserves space for a prefix of `slots`, and returns the slots that fit. Until all nodes support reservations,
-    /// all slots are assumed to fit.
+    /// Reserves space for a prefix of `slots`, and returns the slots that fit.
     pub(super) async fn make(
         leader: &Leader,
         state: &ClusterState,
@@ -107,9 +105,7 @@ impl Reservation {
             sent_bytes: 0,
             next_check_bytes: CHECK_MAX_BYTES,
         };
-        let Some(first) = prefixes.first().filter(|_| Level::INTEGRITY.is_in_force()) else {
-            return Ok((reservation, slots));
-        };
+        let Some(first) = prefixes.first() else { return Ok((reservation, slots)) };
         // All sources ask the nodes in the same order, to avoid deadlock.
         let mut holders = state.holders(target);
         holders.cold_sort();

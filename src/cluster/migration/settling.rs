@@ -12,7 +12,6 @@ use crate::bus::Class;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::errors::NodeError;
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::shard::slots::{Answer, Claim, Migration, Step};
 use crate::types::{ShardId, SlotSet};
 
@@ -80,13 +79,7 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
                 %slots,
                 "the target lost its record of a hand-over after passing the slots on to another shard"
             );
-            step = if Level::INTEGRITY.is_in_force() {
-                Step::Reclaim { target, id, passed_on }
-            } else {
-                // Older builds close a migration only as a whole. If all its slots are claimed, the target gets the
-                // other slots without keys.
-                Step::Close { target, id, is_taken: is_claimed(&state, migration) }
-            };
+            step = Step::Reclaim { target, id, passed_on };
         }
     }
     leader.take_step(step).await.map(drop)

@@ -23,7 +23,6 @@ use crate::bus::Class;
 use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::limits::MIGRATION_MAX_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{Answer, CopyEnded, Migration, SlotCopy, Step};
@@ -206,8 +205,7 @@ async fn migrate(
 async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]) -> Result<Migration, MigrationError> {
     let Leader { node, shard, .. } = leader;
     // Skip a generation. If an earlier source takes the slots back, it uses the skipped one, so its claim loses.
-    let skipped = u64::from(Level::INTEGRITY.is_in_force());
-    let (source, generation) = (shard.id(), shard.slots.holdings().next_generation(&slots) + skipped);
+    let (source, generation) = (shard.id(), shard.slots.holdings().next_generation(&slots) + 1);
     let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
     match send_to_leader(node, target, Class::Forward, &expect, Bytes::copy_from_slice(keyspaces)).await? {
         Reply::Answer(Answer::Expected(id)) => Ok(Migration { id, slots, generation }),

@@ -14,7 +14,6 @@ use crate::cluster::capacity::admission;
 use crate::cluster::node::leader::{LeaderSearch, Replica};
 use crate::cluster::node::{ClusterNode, services};
 use crate::fail_point::FailPoint;
-use crate::level::Level;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step, is_of_image};
@@ -89,10 +88,6 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
         Step::Settle { .. } => FailPoint::Settled,
         _ => return Err(MigrationError::NotTargetStep),
     };
-    if !Level::SLOTS.is_in_force() {
-        // Below this level, log entries do not check that the shard owns their slots.
-        return Err(MigrationError::TargetLevelTooLow);
-    }
     // A split that frees memory may exceed the limits, because its reservation bounds the excess.
     let is_relief = || node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
     if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)

@@ -3,12 +3,9 @@
 use std::io;
 
 use crate::cluster::node::errors::NodeError;
-use crate::level::Level;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClaimError {
-    #[error("feature level {0} is not active")]
-    LevelNotInForce(Level),
     #[error("another process of the node may still be running")]
     MayRunTwice,
 }

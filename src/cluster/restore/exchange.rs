@@ -13,7 +13,6 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::{self, Endpoint};
 use crate::cluster::node::{ClusterNode, addresses, services};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::raft::restored::{self, LogEnd};
 use crate::raft::{Screen, rebuild};
 use crate::runtime::{self, join_all};
@@ -54,7 +53,7 @@ enum Reply {
 }
 
 /// A peer's report on its replica of a group, open or not.
-#[derive(Debug, Default, Encode, Decode)]
+#[derive(Debug, Encode, Decode)]
 pub(super) struct PeerReplica {
     pub(super) log_end: LogEnd,
     /// Whether the replica may lack entries that it has acknowledged.
@@ -94,25 +93,8 @@ pub(super) async fn compare(node: &ClusterNode, peer: NodeId) -> bool {
     true
 }
 
-/// Like [`compare`], for a node that does not know the feature level yet. The peer's handshake shows whether its build
-/// supports comparisons.
-pub(super) async fn compare_if_supported(node: &ClusterNode, peer: NodeId) {
-    if !node.verifier.has_histories() {
-        // Make a dummy call to open the connection.
-        drop(node.bus.call(&peer.into(), Class::Raft, services::PRESENCE, 0, Vec::new(), TIMEOUT).await);
-        if !is_supported_by(node, peer) {
-            return;
-        }
-    }
-    compare(node, peer).await;
-}
-
-/// Asks a connected peer about its replica of a group. A peer whose build predates feature level 5 cannot tell, and
-/// counts as trusted.
+/// Asks a peer about its replica of a group.
 pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId) -> Option<PeerReplica> {
-    if node.bus.newest_level_of(peer)?.min(Level::newest()) < Level::INTEGRITY {
-        return Some(PeerReplica::default());
-    }
     match call(node, &peer.into(), &Request::Replica(group), TIMEOUT).await {
         Ok(Reply::Replica(replica)) => Some(replica),
         _ => None,
@@ -122,10 +104,6 @@ pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId
 /// Disconnects raft from all peers, and requests that the process stop.
 pub(super) fn stop(node: &ClusterNode, why: Stop) {
     node.verifier.stop(why, || Screen::of(&node.bus).close());
-}
-
-fn is_supported_by(node: &ClusterNode, peer: NodeId) -> bool {
-    node.bus.newest_level_of(peer).min(Some(Level::newest())) >= Some(Level::INTEGRITY)
 }
 
 async fn call(node: &ClusterNode, target: &Target, request: &Request, timeout: Duration) -> Result<Reply, BusError> {
@@ -155,9 +133,6 @@ fn bus_address(endpoint: &Endpoint, source: IpAddr) -> String {
 }
 
 async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &Claim) -> Result<Reply, ClaimError> {
-    if !(Level::INTEGRITY.is_in_force() || node.verifier.has_histories() || claim.history.position().is_some()) {
-        return Err(ClaimError::LevelNotInForce(Level::INTEGRITY));
-    }
     if !node.verifier.knows(peer, claim.process) {
         match call(node, &peer.into(), &Request::Identify, CALLBACK_TIMEOUT).await {
             Ok(Reply::Process(other)) if other != claim.process => {

@@ -87,7 +87,7 @@ pub(super) struct Record {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// No file: the directory is new, or has only been used below feature level 5.
+    /// No file: the directory is new, or was last used by a release that kept no history.
     Nothing,
     /// The file that the node wrote.
     Original(Record),

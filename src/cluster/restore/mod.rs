@@ -42,7 +42,6 @@ pub use verifier::Stop;
 
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
-use crate::level::Level;
 use crate::raft::{Screen, rebuild, restored};
 use crate::runtime::{block_in_place, join_all, spawn_on};
 use crate::types::ShardId;
@@ -76,16 +75,14 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
     }
     let is_alone = node.bus.known_nodes().is_empty();
     node.verifier.begin(record, evidence);
-    if Level::newest() >= Level::INTEGRITY {
-        exchange::serve(node);
-        let deadline = Instant::now() + wait;
-        // The first peer to connect may have no record of this node, so only evidence of a restore ends the wait early.
-        let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
-        while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
-            tokio::time::sleep(ALONE_POLL).await;
-        }
-        join_all(node.bus.known_nodes().into_iter().map(|peer| exchange::compare_if_supported(node, peer))).await;
+    exchange::serve(node);
+    let deadline = Instant::now() + wait;
+    // The first peer to connect may have no record of this node, so only evidence of a restore ends the wait early.
+    let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
+    while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
+        tokio::time::sleep(ALONE_POLL).await;
     }
+    join_all(node.bus.known_nodes().into_iter().map(|peer| exchange::compare(node, peer))).await;
     if let Some(stop) = node.must_stop() {
         return Err(stop.into());
     }
@@ -124,11 +121,9 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
 }
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {
-    if Level::newest() >= Level::INTEGRITY {
-        exchange::serve(node);
-        spawn_on(node.bus.runtime(), tasks::compare_forever(Arc::downgrade(node)));
-        spawn_on(node.bus.runtime(), tasks::save_forever(Arc::downgrade(node)));
-    }
+    exchange::serve(node);
+    spawn_on(node.bus.runtime(), tasks::compare_forever(Arc::downgrade(node)));
+    spawn_on(node.bus.runtime(), tasks::save_forever(Arc::downgrade(node)));
 }
 
 impl ClusterNode {

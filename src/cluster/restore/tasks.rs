@@ -9,7 +9,6 @@ use super::exchange;
 use super::verifier::Stop;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
-use crate::level::Level;
 use crate::ordered::VecMap;
 use crate::raft::restored;
 use crate::runtime;
@@ -22,8 +21,9 @@ const RETRY: Duration = Duration::from_millis(250);
 /// position, and the peer should learn the new position soon.
 const QUICK_ROUNDS: u64 = 4;
 
+/// Returns whether this node keeps a history. An empty node does not, until it has metadata or has met a member.
 fn is_enabled(node: &ClusterNode) -> bool {
-    Level::INTEGRITY.is_in_force() || node.verifier.has_histories()
+    node.state().is_some() || node.verifier.has_histories()
 }
 
 /// Runs one task for each peer, so that a silent peer delays no other.

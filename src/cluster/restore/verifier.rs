@@ -123,7 +123,7 @@ impl Verifier {
         self.state.lock().phase == Phase::Trusted
     }
 
-    /// Returns whether this node or a peer keeps a history, which proves that feature level 5 is active.
+    /// Returns whether this node or a peer keeps a history.
     pub(super) fn has_histories(&self) -> bool {
         let state = self.state.lock();
         state.record.own.position().is_some() || !state.record.peers.is_empty()

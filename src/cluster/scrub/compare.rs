@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::messages::{Request, send};
 use crate::clock;
 use crate::cluster::node::ClusterNode;
-use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::join_all;
 use crate::shard::{DigestState, Shard};
@@ -51,7 +50,7 @@ pub(super) async fn compare(node: &ClusterNode, shard: &Shard) {
         return;
     }
     let mut comparison = Comparison { node, shard, present: voters.clone(), voters, is_complete: true, agrees: true };
-    let is_complete = Level::INTEGRITY.is_in_force() && comparison.run().await && comparison.is_complete;
+    let is_complete = comparison.run().await && comparison.is_complete;
     if is_complete && comparison.agrees {
         comparison.broadcast_conflict(None).await;
     }

@@ -1,4 +1,4 @@
-//! The scrub's messages between nodes. Requires feature level 5.
+//! The scrub's messages between nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::runtime::join_all;
 use crate::shard::DigestState;
 use crate::stats::scrub::Topic;
@@ -34,9 +33,6 @@ pub(super) enum Request {
 pub(super) async fn send(node: &ClusterNode, to: NodeId, request: Request) -> Option<DigestState> {
     if to == node.number {
         return Some(answer(node, request).await);
-    }
-    if !Level::INTEGRITY.is_in_force() {
-        return None;
     }
     node.call(to, services::SCRUB, &request).await.ok()
 }

@@ -123,15 +123,14 @@ impl DemandRounds {
     /// Returns the `ShardCount` that the metadata should have after this round.
     fn shard_count(&mut self, state: &ClusterState, survey: &Survey, demand: &Demand) -> ShardCount {
         let (count, facts) = (state.sharding.count, sizing::facts(state, survey));
-        // Without cross-shard transactions, a second shard would make multi-slot requests fail.
-        if !sizing::is_stable(state, survey) || (facts.shards == 1 && !survey.has_transactions) {
+        if !sizing::is_stable(state, survey) {
             self.sizer = Sizer::default();
             return count;
         }
         match count {
             ShardCount::Chosen(choice) => ShardCount::Chosen(self.sizer.decide(&facts, choice, demand.half_lives)),
-            // For `OnDemand`, the rule of feature level 6, only splits by size or load are decided here. For load, the
-            // fraction of cross-slot requests is estimated from the command counts.
+            // Only splits by size or load are decided here. For load, the fraction of cross-slot requests is estimated
+            // from the command counts.
             ShardCount::OnDemand(_) => {
                 let crossing = Some(demand.total(|it| it.compound) / demand.total(|it| it.requests).max(1.0));
                 let crossing = crossing.filter(|_| facts.load.is_none_or(|load| load.shards_by_size <= facts.shards));

@@ -25,7 +25,6 @@ use crate::cluster::plan::balance::{Action, Decision, Plan, Policy, is_settled};
 pub use crate::cluster::plan::evidence::BusyKey;
 use crate::cluster::plan::evidence::LoadReport;
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::limits::LOAD_MAP_CELL_SLOTS;
 use crate::ordered::{ColdSort, VecMap};
 use crate::runtime::join_all;
@@ -49,10 +48,7 @@ const SLOTS_PER_HOLD: usize = 256;
 #[derive(Clone, Copy, Encode, Decode)]
 enum Question {
     BusyKeys,
-    Balance {
-        is_dry_run: bool,
-    },
-    /// Requires feature level 5.
+    Balance { is_dry_run: bool },
     LoadMap,
 }
 
@@ -88,7 +84,7 @@ fn wanted_owners(state: &ClusterState) -> Vec<ShardId> {
 /// Returns the metadata if this node is the coordinator and should collect load samples.
 fn coordinated(node: &ClusterNode) -> Option<Arc<ClusterState>> {
     node.metadata().filter(|metadata| metadata.group().read_gate() && mode(node) != "off")?;
-    node.state().filter(|state| state.level >= Level::SLOTS)
+    node.state()
 }
 
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
@@ -180,7 +176,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             (demand, *node.coordinator.load.lock()) = Default::default();
             continue;
         }
-        if let Some(interval) = interval.filter(|_| state.level >= Level::DEMAND)
+        if let Some(interval) = interval
             && let Err(why) = demand.follow(&node, interval).await
         {
             tracing::debug!(why = why.to_string(), "following the clients failed; retrying in the next round");
@@ -329,11 +325,7 @@ fn load_map(node: &ClusterNode) -> Result<Vec<f64>, BalanceError> {
 
 impl ClusterNode {
     async fn ask_coordinator(&self, question: Question) -> Result<Answer, BalanceError> {
-        let state = self.state().ok_or(BalanceError::NoCluster)?;
-        let level = if matches!(question, Question::LoadMap) { Level::INTEGRITY } else { Level::SLOTS };
-        if state.level < level {
-            return Err(BalanceError::NeedsLevel(level));
-        }
+        self.state().ok_or(BalanceError::NoCluster)?;
         if mode(self) == "off" {
             return Err(BalanceError::Off);
         }

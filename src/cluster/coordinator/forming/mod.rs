@@ -11,8 +11,6 @@
 //!   existing cluster is trying to connect to the creator.
 //! - An empty node at a member's address is not added. The coordinator replaces the member, if `replace-wiped-nodes`
 //!   allows it.
-//! - These messages need no feature level: only nodes without metadata send them, and a build that lacks them counts as
-//!   silent.
 
 mod decision;
 mod peers;

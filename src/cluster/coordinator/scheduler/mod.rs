@@ -10,7 +10,6 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::{Job, JobKind, JobState, Move, MoveRecord, Reason};
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::{View, plan_leaders, plan_moves, plan_voters, unmet_moves};
-use crate::level::Level;
 use crate::limits::{ENDED_JOBS_KEPT, NODE_MOVES_MAX};
 use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::types::NodeId;
@@ -63,13 +62,8 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
             let is_needless = current_move.reason <= Reason::Broken
                 && current_move.from.is_some_and(is_back)
                 && !survey.reports.is_healthy(current_move.shard, to);
-            // Abort a move to a full node, because deleting the copy lets that node accept writes again. But keep the
-            // move if the node reports no memory figures, because the planner would only restart it.
-            let is_full = survey
-                .reports
-                .nodes
-                .get(&to)
-                .is_some_and(|it| it.health.memory.is_some() && (it.is_over_memory || it.is_disk_full));
+            // Abort a move to a full node, because deleting the copy lets that node accept writes again.
+            let is_full = survey.reports.nodes.get(&to).is_some_and(|it| it.is_over_memory || it.is_disk_full);
             details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless || is_full
         }
         // Abort a removal if the shard needs a repair, because the remaining voters may not form a healthy majority.
@@ -106,9 +100,8 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
             let (sent, received) = (sending.entry(leader).or_default(), receiving.entry(to).or_default());
             let can_send = forecast::sender(view, reports, planned)
                 .is_none_or(|(_, needed, spare)| needed.scaled(*sent as u64 + 1, 1).fits_in(spare));
-            // A new node reports its capacity only after it has learned the feature level.
-            let is_known =
-                reports.nodes.get(&to).is_some_and(|it| it.health.memory.is_some() || state.level < Level::INTEGRITY);
+            // A node of the last release reports its capacity only after it has read the metadata.
+            let is_known = reports.nodes.get(&to).is_some_and(|it| it.health.memory.is_some());
             if !is_known || (*sent).max(*received) >= NODE_MOVES_MAX || !can_send {
                 continue;
             }

@@ -9,7 +9,7 @@ use crate::cluster::metadata::records::Map;
 use crate::cluster::metadata::records::NodeRecord;
 use crate::cluster::metadata::state::{Changes, founded_name, lay_out};
 use crate::cluster::node::ask::ReplicaStatus;
-use crate::cluster::node::reports::{Health, LedGroup, Report, Reports};
+use crate::cluster::node::reports::{Health, LedGroup, Memory, Report, Reports};
 use crate::types::ShardId;
 
 mod capacity;
@@ -29,7 +29,7 @@ struct Cluster {
     others_reach_all: bool,
     closed: BTreeSet<(ShardId, NodeId)>,
     over_memory: BTreeSet<NodeId>,
-    /// The nodes that report their memory and disk.
+    /// What nodes report of their memory and disk. A node without an entry has plenty of both.
     health: VecMap<NodeId, Health>,
     census: Census,
 }
@@ -68,7 +68,8 @@ impl Cluster {
         let report =
             |id| Report { away: away.clone(), is_over_memory: self.over_memory.contains(id), ..Report::default() };
         let mut nodes: VecMap<_, _> = answering.map(|id| (*id, report(id))).collect();
-        nodes.iter_mut().for_each(|(id, report)| report.health = self.health.get(id).cloned().unwrap_or_default());
+        let plenty = Health { memory: Some(Memory { limit_bytes: 1 << 40, ..Memory::default() }), ..Health::default() };
+        nodes.iter_mut().for_each(|(id, report)| report.health = self.health.get(id).unwrap_or(&plenty).clone());
         let metadata =
             (METADATA_GROUP, plan_voters(&state.view(), &BTreeSet::new()), state.nodes.keys().copied().collect());
         let shards = state.shards.iter().map(|(id, shard)| (*id, shard.replicas.clone(), state.holders(*id)));

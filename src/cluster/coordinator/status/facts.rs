@@ -166,7 +166,7 @@ impl Facts {
                 format!("the cluster has chosen {} shards, because {}", split.shards, split.cause.text())
             }
             count if shards == 1 || !count.is_automatic() => return None,
-            ShardCount::OnDemand(None) | ShardCount::Automatic if all_hold_all && state.level >= Level::DEMAND => {
+            ShardCount::OnDemand(None) | ShardCount::Automatic if all_hold_all => {
                 format!(
                     "every node holds all {shards} shards; one shard takes less CPU, if one core can apply all writes: \
                  run 'kvorum cluster shards 1', then 'kvorum cluster shards auto'"

@@ -10,7 +10,6 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Report, StuckLocks, WriteRefusal};
 use crate::cluster::plan::plan_voters;
-use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::stats::problems::{Code, Problem, Problems};
 use crate::types::{NodeId, ShardId, human};
@@ -218,7 +217,7 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
 /// Returns the remedy for a removed node that runs at the address of `member`. The node rejoins automatically under the
 /// conditions in `restore::exchange::has_displaced_successor`.
 fn earlier_node_remedy(state: &ClusterState, member: NodeId, replaces_wiped_nodes: bool) -> &'static str {
-    if replaces_wiped_nodes && state.level >= Level::INTEGRITY && !state.is_paused && !state.is_leaving(member) {
+    if replaces_wiped_nodes && !state.is_paused && !state.is_leaving(member) {
         "it will delete its outdated replicas and rejoin as a new node; if it does not, see its log"
     } else {
         "stop that process, empty its directory and start it again"
@@ -238,9 +237,7 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
                 current_move.map_or(replicas.len(), |planned| planned.applied_to(replicas).len().min(replicas.len())),
                 if state.sharding.going.contains(group) { 0 } else { possible },
             ),
-            None if *group == METADATA_GROUP && state.level >= Level::MEMBERSHIP => {
-                (0, plan_voters(&state.view(), voters).len().min(possible))
-            }
+            None if *group == METADATA_GROUP => (0, plan_voters(&state.view(), voters).len().min(possible)),
             None => continue,
         };
         let is_planned = facts.plan.iter().chain(current_move).any(|planned| planned.shard == *group);
@@ -316,7 +313,6 @@ fn rebuilding(facts: &Facts, node: NodeId, since_ms: i64) -> String {
         facts.plan.iter().chain(state.moves.values().map(|it| &it.planned)).any(|it| it.from == Some(node));
     let has_room = state.nodes.len() > state.replication_factor;
     match facts.survey.replaced_in_ms(since_ms) {
-        _ if state.level < Level::MEMBERSHIP => "nothing is rebuilt until all nodes are upgraded",
         _ if facts.survey.too_many_are_silent(state) => {
             "nothing is rebuilt while more than a third of the nodes are unreachable"
         }
@@ -343,15 +339,14 @@ mod tests {
 
     #[test]
     fn a_directory_is_to_be_emptied_only_if_its_node_cannot_rejoin_by_itself() {
-        let (member, state) = (NodeId(7), ClusterState { level: Level::INTEGRITY, ..ClusterState::default() });
+        let (member, state) = (NodeId(7), ClusterState::default());
         let remedy = earlier_node_remedy(&state, member, true);
         assert!(remedy.contains("rejoin as a new node") && !remedy.contains("empty"), "{remedy}");
 
         let paused = ClusterState { is_paused: true, ..state.clone() };
-        let older = ClusterState { level: Level::SLOTS, ..state.clone() };
         let mut leaving = state.clone();
         leaving.begin_job(JobKind::RemoveNode, Some(member));
-        for (state, replaces_wiped_nodes) in [(state, false), (paused, true), (older, true), (leaving, true)] {
+        for (state, replaces_wiped_nodes) in [(state, false), (paused, true), (leaving, true)] {
             assert!(earlier_node_remedy(&state, member, replaces_wiped_nodes).contains("empty its directory"));
         }
     }

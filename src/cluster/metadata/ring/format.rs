@@ -6,7 +6,7 @@
 //! token = slot u16 | index of its shard in the list u16    ascending by slot
 //! ```
 //!
-//! Numbers are little-endian. A ring of 64 shards with 64 virtual nodes takes about 17 KB.
+//! Numbers are little-endian.
 
 use super::{Member, Members, Ring, RingError, Token};
 use crate::types::{SLOT_COUNT, ShardId};

@@ -4,24 +4,21 @@
 //! owns its *arc*: the slots from itself up to the next token. A ring with shards has a token at slot 0, so no arc
 //! wraps around, and `CLUSTER SLOTS` lists at most one range per token.
 //!
-//! A new shard's tokens are chosen based on the ring at the time when it is added (module `grow`; below feature level
-//! 5, module `place`). A ring therefore depends on its history of additions, removals and assignments, not only on its
-//! set of shards. Nodes must read it from the metadata (module `format`) and never recompute it.
+//! A new shard's tokens are chosen based on the ring at the time when it is added (module `grow`). A ring therefore
+//! depends on its history of additions, removals and assignments, not only on its set of shards. Nodes must read it
+//! from the metadata (module `format`) and never recompute it.
 //!
 //! Invariants, checked by `tests.rs`:
 //!
 //! - If the ring has shards, every slot has exactly one owner, and every shard owns at least one slot.
 //! - Adding a shard moves slots only to that shard.
 //! - Removing a shard moves only that shard's slots (module `dissolve`).
-//! - Adding up to 64 shards with equal weights and 64 virtual nodes leaves none with more than 1.05 times the mean.
 //!
-//! A shard's weight sets its relative share: twice the weight, twice the slots. In `place`, its number of virtual
-//! nodes sets how many ranges it takes, and so from how many shards.
+//! A shard's weight sets its relative share: twice the weight, twice the slots.
 
 mod dissolve;
 mod format;
 mod grow;
-mod place;
 #[cfg(test)]
 mod tests;
 
@@ -29,10 +26,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ordered::IntoTree;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
-
-/// The default number of virtual nodes for an added shard of average weight. With fewer, a new shard cannot take a
-/// little from each of many shards. With more, the reply to `CLUSTER SLOTS` grows.
-pub const DEFAULT_VIRTUAL_NODES: u16 = 64;
 
 /// The default weight of a shard. It is large enough to allow smaller weights.
 pub const DEFAULT_WEIGHT: u32 = 100;
@@ -45,8 +38,6 @@ pub enum RingError {
     NotMember(ShardId),
     #[error("the weight of a shard must be at least 1")]
     NoWeight,
-    #[error("a shard must have at least 1 virtual node")]
-    NoVirtualNodes,
     #[error("every shard owns only one slot, so none is left for a new shard")]
     Full,
     #[error("shard {} would have no slot left", .0.0)]
@@ -100,6 +91,7 @@ impl Share {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Member {
     weight: u32,
+    /// Has no effect, but is part of the stored format.
     virtual_nodes: u16,
 }
 
@@ -129,15 +121,6 @@ impl Ring {
         Self::default()
     }
 
-    /// Creates a ring by adding shards of equal weight in the given order. Fails like [`Ring::add`].
-    pub fn with_shards(shards: impl IntoIterator<Item = ShardId>, virtual_nodes: u16) -> Result<Self, RingError> {
-        let mut ring = Self::new();
-        for shard in shards {
-            ring.add(shard, DEFAULT_WEIGHT, virtual_nodes)?;
-        }
-        Ok(ring)
-    }
-
     /// Creates the ring of a new cluster: shards of equal weight with one virtual node each, whose shares differ by at
     /// most one slot. Panics if there are more shards than slots.
     pub fn even(shards: &BTreeSet<ShardId>) -> Self {
@@ -155,27 +138,6 @@ impl Ring {
             token.slot = narrow((index * u64::from(SLOT_COUNT)).div_ceil(shards.len() as u64));
         }
         Self::from_parts(members, tokens)
-    }
-
-    /// Adds a shard, which takes slots from the most loaded shards.
-    ///
-    /// The shard normally gets `virtual_nodes` tokens. If its weight is above the mean it gets proportionally more,
-    /// because no arc would be long enough otherwise. It gets fewer if its share has fewer slots than that.
-    pub fn add(&mut self, shard: ShardId, weight: u32, virtual_nodes: u16) -> Result<(), RingError> {
-        if self.members.contains_key(&shard) {
-            return Err(RingError::AlreadyMember(shard));
-        }
-        if weight == 0 {
-            return Err(RingError::NoWeight);
-        }
-        if virtual_nodes == 0 {
-            return Err(RingError::NoVirtualNodes);
-        }
-        let mut members = self.members.clone();
-        members.insert(shard, Member { weight, virtual_nodes });
-        let tokens = place::place(&members, &self.tokens, shard).ok_or(RingError::Full)?;
-        *self = Self::from_parts(members, tokens);
-        Ok(())
     }
 
     /// Assigns slots to a shard. Each of their ranges becomes a virtual node, and adjacent arcs of the same shard are
@@ -283,8 +245,6 @@ pub fn moves(old: &Ring, new: &Ring) -> Vec<SlotMove> {
 /// The slots that one token owns, from `start` up to but excluding `end`.
 #[derive(Clone, Copy, Debug)]
 struct Arc {
-    /// The token's index in the token list.
-    index: usize,
     start: u16,
     end: u16,
     shard: ShardId,
@@ -298,8 +258,7 @@ impl Arc {
 
 fn arcs(tokens: &[Token]) -> impl Iterator<Item = Arc> + '_ {
     let ends = tokens.iter().skip(1).map(|token| token.slot).chain([SLOT_COUNT]);
-    let with_ends = tokens.iter().zip(ends).enumerate();
-    with_ends.map(|(index, (token, end))| Arc { index, start: token.slot, end, shard: token.shard })
+    tokens.iter().zip(ends).map(|(token, end)| Arc { start: token.slot, end, shard: token.shard })
 }
 
 /// Returns the number of slots of every member, including members with none.

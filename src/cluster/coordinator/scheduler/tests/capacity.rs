@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::cluster::coordinator::progress::describe_shortfalls;
-use crate::cluster::metadata::state::level_value;
-use crate::cluster::node::reports::{Memory, ReplicaHealth};
+use crate::cluster::node::reports::ReplicaHealth;
 
 const MIB: u64 = 1 << 20;
 const SHARD_BYTES: u64 = 100 * MIB;
@@ -55,8 +54,7 @@ fn a_repair_stops_at_the_limit_and_goes_on_when_it_is_raised() {
 #[test]
 fn no_replica_moves_to_a_node_before_it_reports_its_room() {
     let mut cluster = Cluster::new(4);
-    let (name, level) = level_value(Level::INTEGRITY);
-    cluster.commit([(name, Some(level))].into_iter().collect());
+    cluster.health = cluster.state.nodes.keys().map(|id| (*id, Health::default())).collect();
     cluster.silent.insert(node(1));
     cluster.run(TIMEOUT_S + DELAY_S + 20);
     assert!(cluster.state.details(node(1)).is_lost);

@@ -2,25 +2,18 @@
 
 use super::*;
 use crate::cluster::metadata::records::ShardCount;
-use crate::cluster::metadata::state::level_value;
-use crate::level::Level;
 
 impl Cluster {
-    /// Returns a cluster of twelve shards, at the feature level that allows resharding.
-    fn elastic(nodes: u64) -> Self {
-        let mut cluster = Self::new(nodes);
-        let (name, value) = level_value(Level::SLOTS);
-        cluster.commit(vec![(name, Some(value))]);
-        cluster
-    }
-
     fn pin(&mut self, count: u16) -> u64 {
         self.order(&Order::Reshard(ShardCount::Pinned(count)))[0]
     }
 
+    /// Stores the rule that follows the cores. No order sets it, but the metadata of older clusters has it.
     fn automate(&mut self, cores: usize) {
         self.census.cores = (0..20).map(|index| (node(index), cores)).collect();
-        self.order(&Order::Reshard(ShardCount::Automatic));
+        let mut next = self.state.clone();
+        next.set_shard_count(ShardCount::Automatic);
+        self.commit(next.changes_since(&self.state).unwrap());
     }
 
     fn found(&mut self) {
@@ -57,7 +50,7 @@ impl Cluster {
 
 #[test]
 fn new_shards_get_slots_when_they_are_founded_and_whole() {
-    let mut cluster = Cluster::elastic(4);
+    let mut cluster = Cluster::new(4);
     let job = cluster.pin(16);
     cluster.run(3);
     assert_eq!((cluster.state.shards.len(), cluster.state.ring.shards().count()), (16, 12));
@@ -75,7 +68,7 @@ fn new_shards_get_slots_when_they_are_founded_and_whole() {
 
 #[test]
 fn a_shard_goes_when_it_is_empty_and_retired_and_its_number_with_it() {
-    let mut cluster = Cluster::elastic(3);
+    let mut cluster = Cluster::new(3);
     let job = cluster.pin(10);
     cluster.census.droppable = [ShardId(12)].into();
     cluster.run(3);
@@ -91,7 +84,7 @@ fn a_shard_goes_when_it_is_empty_and_retired_and_its_number_with_it() {
 
 #[test]
 fn a_new_shard_whose_node_fails_is_made_anew_where_there_is_room() {
-    let mut cluster = Cluster::elastic(3);
+    let mut cluster = Cluster::new(3);
     let job = cluster.pin(13);
     cluster.run(1);
     cluster.silent.insert(node(1));
@@ -104,20 +97,17 @@ fn a_new_shard_whose_node_fails_is_made_anew_where_there_is_room() {
 }
 
 #[test]
-fn a_pause_and_an_old_level_keep_the_number() {
-    let mut cluster = Cluster::elastic(3);
+fn a_pause_keeps_the_number() {
+    let mut cluster = Cluster::new(3);
     cluster.order(&Order::Pause);
     let job = cluster.pin(2);
     cluster.run(3);
     assert!(cluster.state.ring.shards().count() == 12 && cluster.runs(job));
-    let old = Cluster::new(3);
-    let refusal = Order::Reshard(ShardCount::Automatic).apply(&mut old.state.clone(), &old.reports());
-    assert!(refusal.is_err_and(|why| why.to_string().contains("feature level 4")));
 }
 
 #[test]
 fn added_nodes_grow_an_automatic_cluster_and_wait_for_that() {
-    let mut cluster = Cluster::elastic(3);
+    let mut cluster = Cluster::new(3);
     cluster.automate(8);
     cluster.finish();
     let jobs = cluster.order(&Order::Add(vec![record(3), record(4)]));
@@ -131,7 +121,7 @@ fn added_nodes_grow_an_automatic_cluster_and_wait_for_that() {
 
 #[test]
 fn a_pinned_cluster_keeps_its_shards_when_nodes_are_added() {
-    let mut cluster = Cluster::elastic(3);
+    let mut cluster = Cluster::new(3);
     cluster.census.cores = (0..5).map(|index| (node(index), 64)).collect();
     cluster.order(&Order::Add(vec![record(3), record(4)]));
     cluster.finish();
@@ -140,7 +130,7 @@ fn a_pinned_cluster_keeps_its_shards_when_nodes_are_added() {
 
 #[test]
 fn the_shards_that_a_removal_retires_are_not_copied() {
-    let mut cluster = Cluster::elastic(6);
+    let mut cluster = Cluster::new(6);
     cluster.automate(2);
     cluster.finish();
     let job = cluster.order(&Order::Remove { nodes: vec!["n5:1".to_owned()], are_dead: false, is_forced: false })[0];
@@ -152,7 +142,7 @@ fn the_shards_that_a_removal_retires_are_not_copied() {
 
 #[test]
 fn a_dead_node_is_removed_before_the_shards_that_go_are_retired() {
-    let mut cluster = Cluster::elastic(6);
+    let mut cluster = Cluster::new(6);
     cluster.automate(2);
     cluster.finish();
     cluster.silent.insert(node(5));
