@@ -3,6 +3,7 @@
 //! # Retry rules
 //! - A batch that was certainly not executed (it was never sent, or the receiver is not the leader) is retried on the
 //!   next leader until the `LeaderSearch` times out.
+//! - A batch that the leader cannot use as it was sent is resent to that leader, within the same time limit.
 //! - A batch of reads is retried if its response was lost, but not if it panicked. If its cost depends on the data and
 //!   it ran for a long time, it is retried only once, because it may have caused the failure.
 //! - A batch whose shard does not own its slots was not executed. [`reroute`] sends its commands to the owners.
@@ -120,20 +121,20 @@ pub async fn execute_at(
     let mut lane = if batch.is_read_only() { None } else { target.lane() };
     let mut delivery =
         Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
-    let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
+    let mut last = mailbox.take_lost().map(Outcome::Lost);
     // Try a read on the local replica only once: a follower may keep refusing if it lags or awaits a rebuild.
     if let Some(shard) =
         target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
     {
-        executed = delivery.execute_here(shard).await;
+        last = Some(delivery.execute_here(shard).await);
     }
     loop {
-        match executed {
-            Executed::Done(replies) => return Ok(replies),
-            Executed::Moved(moved) => return Err(moved),
-            Executed::Refused(text) => return Ok(delivery.error(text)),
-            Executed::NotLeader(_) => {}
-            Executed::Lost(after) => {
+        match last {
+            Some(Outcome::Done(replies)) => return Ok(replies),
+            Some(Outcome::Moved(moved)) => return Err(moved),
+            Some(Outcome::Refused(text)) => return Ok(delivery.error(text)),
+            None | Some(Outcome::NotLeader(_) | Outcome::Resend(_) | Outcome::Unanswered) => {}
+            Some(Outcome::Lost(after)) => {
                 mailbox.requester().filter(|_| !delivery.is_cancelled).inspect(|requester| requester.note_fault());
                 if let Some(replies) = Box::pin(delivery.recover(after)).await {
                     mailbox.requester().inspect(|requester| requester.note_failure(target.heard().failed_us()));
@@ -157,7 +158,7 @@ pub async fn execute_at(
                 && !connect(&node.bus, target, leader).await
             {
                 search.missed(&replica, None);
-                executed = Executed::NotLeader(None);
+                last = Some(Outcome::Unanswered);
                 continue;
             }
             mailbox.requester().inspect(|requester| requester.note_failure(target.heard().failed_us()));
@@ -166,17 +167,51 @@ pub async fn execute_at(
             }
         }
         delivery.batch.attempt = lane.as_mut().map(|lane| search.attempt(lane, &replica));
-        executed = match &replica {
+        let outcome = match &replica {
             Replica::Here(shard) => delivery.execute_here(shard).await,
             Replica::At(leader) => delivery.forward(*leader).await,
         };
-        match executed {
-            Executed::NotLeader(_) if delivery.is_cancelled && mailbox.drops_write() => {
+        match outcome {
+            Outcome::NotLeader(_) | Outcome::Resend(_) | Outcome::Unanswered
+                if delivery.is_cancelled && mailbox.drops_write() =>
+            {
                 return Ok(delivery.error(CLIENT_LEFT));
             }
-            Executed::NotLeader(leader) => search.missed(&replica, leader),
-            Executed::Lost(_) if !delivery.is_cancelled => search.missed(&replica, None),
-            _ => {}
+            Outcome::NotLeader(leader) => search.missed(&replica, leader),
+            Outcome::Resend(leader) => search.retry_at(leader),
+            Outcome::Unanswered => search.missed(&replica, None),
+            Outcome::Lost(_) if !delivery.is_cancelled => search.missed(&replica, None),
+            Outcome::Done(_) | Outcome::Moved(_) | Outcome::Refused(_) | Outcome::Lost(_) => {}
+        }
+        last = Some(outcome);
+    }
+}
+
+/// The result of one attempt to have a batch executed.
+enum Outcome {
+    Done(Replies),
+    /// The shard does not own all slots of the batch. Nothing was executed.
+    Moved(Moved),
+    /// Each request gets this error.
+    Refused(&'static str),
+    /// The replica does not serve the batch, and names the leader if it knows one. No write was executed.
+    NotLeader(Option<NodeId>),
+    /// The leader needs the batch again, with the scripts' sources or a newer log position. Nothing was executed.
+    Resend(NodeId),
+    /// There is no response, and a retry is safe: the batch was not delivered, or it only reads.
+    Unanswered,
+    /// The batch may be in the log, after this entry.
+    Lost(LogIndex),
+}
+
+impl From<Executed> for Outcome {
+    fn from(executed: Executed) -> Self {
+        match executed {
+            Executed::Done(replies) => Self::Done(replies),
+            Executed::Moved(moved) => Self::Moved(moved),
+            Executed::Refused(text) => Self::Refused(text),
+            Executed::NotLeader(leader) => Self::NotLeader(leader),
+            Executed::Lost(after) => Self::Lost(after),
         }
     }
 }
@@ -200,28 +235,28 @@ impl Delivery<'_> {
         Replies::error(text, self.batch.len(), self.options.protocol)
     }
 
-    async fn execute_here(&mut self, shard: &Arc<Shard>) -> Executed {
+    async fn execute_here(&mut self, shard: &Arc<Shard>) -> Outcome {
         let must_flush = super::server::must_flush_messages(shard, self.batch);
         let executed = Box::pin(shard.execute(self.batch, self.mailbox, self.options)).await;
         if must_flush && matches!(executed, Executed::Done(_)) {
             Box::pin(self.node.flush_messages()).await;
         }
-        executed
+        executed.into()
     }
 
-    async fn forward(&mut self, leader: NodeId) -> Executed {
+    async fn forward(&mut self, leader: NodeId) -> Outcome {
         loop {
-            if let Some(executed) = self.send(leader).await {
-                return executed;
+            if let Some(outcome) = self.send(leader).await {
+                return outcome;
             }
             if self.mailbox.requester().is_some_and(|requester| requester.drops_read(self.batch.waited)) {
-                return Executed::Refused(CLIENT_LEFT);
+                return Outcome::Refused(CLIENT_LEFT);
             }
         }
     }
 
     /// Sends the batch once. Returns `None` if the leader has returned it because it is still waiting.
-    async fn send(&mut self, leader: NodeId) -> Option<Executed> {
+    async fn send(&mut self, leader: NodeId) -> Option<Outcome> {
         let Self { node, target, mailbox, options, .. } = *self;
         let (only_reads, sent) = (self.batch.is_read_only(), clock::instant());
         let payload =
@@ -236,11 +271,11 @@ impl Delivery<'_> {
                     // The write's own response is still awaited. It comes first if the leader cannot commit the fence,
                     // as behind a long script.
                     Box::pin(cancel(node, target, attempt)).await;
-                    Executed::Lost(LogIndex(0))
+                    Outcome::Lost(LogIndex(0))
                 }
                 (Some(requester), None) if batch.has_no_effect() => {
                     requester.wait_read_dropped().await;
-                    Executed::Refused(CLIENT_LEFT)
+                    Outcome::Refused(CLIENT_LEFT)
                 }
                 _ => std::future::pending().await,
             }
@@ -248,7 +283,7 @@ impl Delivery<'_> {
         let answer = tokio::select! {
             biased;
             answer = call(&node.bus, target, (leader, services::FORWARD), payload, only_reads) => answer,
-            executed = dropped => return Some(executed),
+            outcome = dropped => return Some(outcome),
         };
         let bytes = match answer {
             Ok(bytes) => bytes,
@@ -259,45 +294,45 @@ impl Delivery<'_> {
                 mailbox.note_work(work);
                 self.batch.note_stayed(replies.ends.len());
                 target.heard().note(leader);
-                Executed::Done(replies)
+                Outcome::Done(replies)
             }
-            Ok(Answered::Moved(slots)) => Executed::Moved(Moved { shard: target.id(), slots }),
-            Ok(Answered::Refused(text)) => Executed::Done(self.error(&text)),
-            Ok(Answered::NotLeader(other)) => Executed::NotLeader(other),
-            Ok(Answered::Lost) => Executed::Lost(LogIndex(0)),
+            Ok(Answered::Moved(slots)) => Outcome::Moved(Moved { shard: target.id(), slots }),
+            Ok(Answered::Refused(text)) => Outcome::Done(self.error(&text)),
+            Ok(Answered::NotLeader(other)) => Outcome::NotLeader(other),
+            Ok(Answered::Lost) => Outcome::Lost(LogIndex(0)),
             Ok(Answered::StillWaiting) => {
                 self.batch.waited += sent.elapsed();
                 return None;
             }
             Ok(Answered::LacksText) => {
                 self.has_texts = true;
-                Executed::NotLeader(Some(leader))
+                Outcome::Resend(leader)
             }
             Ok(Answered::Outdated(position)) => {
                 target.heard().lanes.note_position(position);
-                Executed::NotLeader(Some(leader))
+                Outcome::Resend(leader)
             }
             Err(error) => {
                 tracing::error!(%error, "invalid response to forwarded commands");
-                Executed::Lost(LogIndex(0))
+                Outcome::Lost(LogIndex(0))
             }
         })
     }
 
-    fn without_answer(&mut self, error: &BusError, waited: Duration) -> Executed {
+    fn without_answer(&mut self, error: &BusError, waited: Duration) -> Outcome {
         match error {
-            BusError::TooLarge => Executed::Refused(TOO_LARGE),
-            _ if error.is_unsent() || matches!(error, BusError::Refused(_)) => Executed::NotLeader(None),
+            BusError::TooLarge => Outcome::Refused(TOO_LARGE),
+            _ if error.is_unsent() || matches!(error, BusError::Refused(_)) => Outcome::Unanswered,
             _ if !self.batch.is_read_only() => {
                 tracing::debug!(%error, "the response to a forwarded batch was lost");
-                Executed::Lost(LogIndex(0))
+                Outcome::Lost(LogIndex(0))
             }
-            BusError::Panicked => Executed::Refused(PANICKED),
+            BusError::Panicked => Outcome::Refused(PANICKED),
             _ if !self.batch.is_short() && waited > SHORT_READ && std::mem::replace(&mut self.was_lost, true) => {
                 tracing::warn!(shard = self.target.id().0, %error, "a slow read is not retried on another leader");
-                Executed::Refused(LOST_READ)
+                Outcome::Refused(LOST_READ)
             }
-            _ => Executed::NotLeader(None),
+            _ => Outcome::Unanswered,
         }
     }
 

@@ -145,15 +145,26 @@ impl<'a> LeaderSearch<'a> {
 
     /// Records that a replica did not respond as the leader. `leader` is the leader that it named, if any.
     pub fn missed(&mut self, replica: &Replica, leader: Option<NodeId>) {
-        if self.asked_at.take_if(|at| at.elapsed() > LEADERLESS_ANSWER_MAX).is_some() {
-            self.until = clock::instant() + FORWARD_TIMEOUT;
-        }
+        self.restart_after_slow_attempt();
         self.missed = (None, leader);
         if let Replica::At(node) = *replica {
             self.target.heard().note_in_vain(node);
             self.missed.0 = Some(node);
         }
         leader.inspect(|&leader| self.target.heard().note(leader));
+    }
+
+    /// Records that the leader has asked for the request again. The backoff and the timeout still apply.
+    pub(in crate::cluster) fn retry_at(&mut self, leader: NodeId) {
+        self.restart_after_slow_attempt();
+        self.missed = (None, Some(leader));
+        self.target.heard().note(leader);
+    }
+
+    fn restart_after_slow_attempt(&mut self) {
+        if self.asked_at.take_if(|at| at.elapsed() > LEADERLESS_ANSWER_MAX).is_some() {
+            self.until = clock::instant() + FORWARD_TIMEOUT;
+        }
     }
 
     /// Starts an attempt of a write on a replica, with the leader's latest known term and index.
