@@ -16,7 +16,6 @@ use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId};
 use super::owner::Newest;
 use super::store::{Store, encode};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::types::UnixMs;
 
 /// The writer's previous batch of marks, and its newest pre-flush label. Each batch stores these, so that a reader can
@@ -130,14 +129,12 @@ impl Archive {
         }
         self.store.require(Name::Meta(chain, manifest.mark.meta)).await?;
         self.plan_shards(chain, manifest, &manifest.mark).await?;
-        // Chain numbers order the chains. At feature level 5, write 0 (no number), because a node with an older build
-        // may start the next chain without one, and that chain would sort before a numbered one.
-        let number =
-            if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain, manifest.started).await? };
+        let number = self.number_for(chain, manifest.started).await?;
         self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await
     }
 
-    /// Returns the chain's existing number, or else a number higher than that of all other chains.
+    /// Returns the chain's existing number, or else a number higher than that of all other chains. The numbers order
+    /// the chains.
     async fn number_for(&self, chain: ChainId, now: UnixMs) -> Result<u64> {
         let mut highest = 0;
         for other in self.chains().await? {

@@ -25,7 +25,7 @@ pub struct Meta {
     pub databases: u16,
 }
 
-/// Further data that follows [`Meta`] in its object. Version 0.5.0 neither writes nor reads it.
+/// Further data that follows [`Meta`] in its object. An archive of 0.5.0 lacks it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Details {
     /// All cluster-wide settings, plus the coordinator's own settings that affect what is stored and how safely.

@@ -1,8 +1,8 @@
 //! The archive's owner: the `id` object, the renewals of its writer's lease, and operators' take-overs.
 //!
-//! A bucket with Object Lock keeps every version of an object, and services limit their number. So from feature level 8
-//! on, `id` is rewritten rarely: when its content or the coordinator changes, and about once a day. Each other renewal
-//! is an empty object in `lease/`, with all information in its name. The one with the highest number is current.
+//! A bucket with Object Lock keeps every version of an object, and services limit their number. So `id` is rewritten
+//! rarely: when its content or the coordinator changes, and about once a day. Each other renewal is an empty object in
+//! `lease/`, with all information in its name. The one with the highest number is current.
 //!
 //! A request can take effect long after it was sent, so a replaced writer may still overwrite `id`. From level 9 on,
 //! each take-over is therefore also an object in `takeover/`, which is never rewritten. It is named after the previous
@@ -32,7 +32,7 @@ pub(crate) struct TakeOvers {
     pub(crate) last_fence: u64,
 }
 
-/// Stored after the [`Writer`] in the `id` object, from feature level 8 on.
+/// Stored after the [`Writer`] in the `id` object. An `id` that was written below feature level 8 lacks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Extension {
     take_overs: TakeOvers,
@@ -83,16 +83,6 @@ impl Owner {
 }
 
 impl Archive {
-    /// Returns the archive's ID, and its writer if one is registered.
-    pub async fn owner(&self) -> Result<Option<(ArchiveId, Option<Writer>)>> {
-        Ok(self.read_owner(true).await?.map(|owner| (owner.id, owner.writer)))
-    }
-
-    /// Replaces the archive's ID and writer, and forgets its take-overs.
-    pub async fn put_owner(&self, id: ArchiveId, writer: Writer) -> Result<()> {
-        self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
-    }
-
     /// Reads `id` and the take-overs. With `lists_renewals`, also lists `lease/`; without it, `Writer::renewal` may be
     /// out of date.
     pub(crate) async fn read_owner(&self, lists_renewals: bool) -> Result<Option<Owner>> {
@@ -141,9 +131,6 @@ impl Archive {
 
     /// The last step of `read_owner`.
     pub(crate) async fn list_renewals(&self, owner: &mut Owner) -> Result<()> {
-        if owner.extension.is_none() && !Level::TAKE_OVERS.is_in_force() {
-            return Ok(());
-        }
         let content = owner.writer.zip(owner.extension);
         // List from the last known renewal, to skip the delete markers that a versioned bucket has for earlier ones.
         let known = self.newest_renewal.lock().filter(|(of, _)| Some(*of) == content).map(|(_, renewal)| renewal);
@@ -167,7 +154,7 @@ impl Archive {
         let is_same_writer = found.writer.is_some_and(|it| Writer { renewal: writer.renewal, ..it } == writer);
         let is_fresh = found.extension.is_some_and(|it| found.newest - it.renewal_number < RENEWALS_PER_ID_MAX);
         let is_current = !found.is_outdated() && found.polls_take_overs() == Level::LASTING_FENCES.is_in_force();
-        if !(is_same_writer && is_fresh && is_current && Level::TAKE_OVERS.is_in_force()) {
+        if !(is_same_writer && is_fresh && is_current) {
             return self.replace_writer(found, writer, found.take_overs()).await;
         }
         let renewal = RenewalRef { number: found.newest + 1, value: writer.renewal };
@@ -179,9 +166,6 @@ impl Archive {
 
     /// Rewrites `id`. `found` must come from `read_owner(true)`.
     pub(crate) async fn replace_writer(&self, found: &Owner, writer: Writer, take_overs: TakeOvers) -> Result<()> {
-        if !Level::TAKE_OVERS.is_in_force() {
-            return self.put_owner(found.id, writer).await;
-        }
         let extension = Extension { take_overs, renewal_number: found.newest + 1 };
         let body = if Level::LASTING_FENCES.is_in_force() {
             encode(&(found.id, writer, extension, Level::in_force().0))?

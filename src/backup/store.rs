@@ -66,7 +66,7 @@ pub(super) fn encode(value: &impl Encode) -> Result<Vec<u8>> {
     codec::encode(value).map_err(|_| ArchiveError::Invalid("a value that has no encoding"))
 }
 
-/// Decodes a value and an optional extension after it. Older builds read the value and ignore the rest.
+/// Decodes a value and an optional extension after it. Objects of earlier feature levels lack the extension.
 pub(super) fn decode_extended<T: Decode<()>, E: Decode<()>>(bytes: &[u8]) -> io::Result<(T, Option<E>)> {
     codec::decode::<(T, E)>(bytes)
         .map(|(value, more)| (value, Some(more)))
@@ -105,9 +105,7 @@ impl Store {
     /// Fails if this process must not modify an object now, because of the encryption settings or an expired lease.
     /// The objects about the owner may be written without the lease, because they acquire or renew it.
     pub(super) fn check_writable(&self, name: Name) -> Result<()> {
-        let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
-            format!("encryption requires feature level {}", Level::ARCHIVE_WRITER)
-        } else if self.keys.is_empty() && self.is_encrypted.get().is_some_and(|is_encrypted| is_encrypted()) {
+        let cause = if self.keys.is_empty() && self.is_encrypted.get().is_some_and(|is_encrypted| is_encrypted()) {
             "the archive is encrypted, and this server has no backup-encryption-key-file".to_owned()
         } else if !name.is_about_owner() && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
             "this server has not been able to confirm that it is still the archive's writer".to_owned()
@@ -201,7 +199,7 @@ impl Store {
     ) -> Result<u64> {
         let (keys, mut origin) = (self.keys.clone(), Origin::of_this_build());
         if name.is_about_owner() {
-            // A build rejects objects of a later level, and a replaced writer with an older build must read its fence.
+            // A build rejects objects of a later level, and a replaced writer of 0.8.0 must read its fence.
             origin.level = origin.level.min(Level::TAKE_OVERS.0);
         }
         let wrap = move || {

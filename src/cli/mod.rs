@@ -26,6 +26,7 @@ mod export;
 mod import;
 mod indexes;
 mod keys;
+mod legacy;
 mod pipeline;
 mod progress;
 mod redis_dir;

@@ -15,13 +15,11 @@ use super::peer_queue::PeerQueue;
 use super::records::{
     self, COUNTS_WANTED, EVENT, GAP, GAP_OF_NODE, LATE_NODE, LEASE_RETURNED, MESSAGE, Record, SHARD_MESSAGE, UNSENT,
 };
-use super::remote_counts::RemoteCounts;
 use super::remote_topics::{Known, RemoteTopics};
 use super::senders::Sender;
 use super::slot_leases::{GrantedLeases, HeldLease, SlotBits};
 use super::tracking::Tracking;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized};
-use crate::level::Level;
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
 use crate::ordered::{IntoTree, VecMap};
 use crate::resp::{Protocol, Reply};
@@ -35,8 +33,6 @@ pub struct PubSub {
     pub tracking: Tracking,
     /// The slots in which this node has subscribers, and the leases during which other nodes may cache that set.
     pub slot_leases: GrantedLeases,
-    /// Below feature level 6: a cache of other nodes' subscriber counts for shard channels.
-    pub remote_counts: RemoteCounts,
 }
 
 #[derive(Default)]
@@ -96,10 +92,9 @@ impl PubSub {
         here
     }
 
-    /// Publishes a keyspace notification. From feature level 6, other nodes' [local](Inbox::is_local) subscribers do
-    /// not get it.
+    /// Publishes a keyspace notification. Other nodes' [local](Inbox::is_local) subscribers do not get it.
     pub fn publish_event(&self, channel: &[u8], message: &[u8]) {
-        self.state.lock().publish(if Level::ALL_CLIENTS.is_in_force() { EVENT } else { MESSAGE }, channel, message);
+        self.state.lock().publish(EVENT, channel, message);
     }
 
     /// Returns how many subscriptions on this node would receive a message.
@@ -267,16 +262,15 @@ impl PubSub {
     /// Asks the other nodes, which may still reach `node`, to tell it that it has missed messages from this node.
     pub fn delegate_gap(&self, node: NodeId) {
         let state = self.state.lock();
-        let gap = state.peers.get(&node).and_then(|peer| peer.queue.undelivered());
-        if let Some(gap) = gap.filter(|_| Level::FAILOVER.is_in_force()) {
+        if let Some(gap) = state.peers.get(&node).and_then(|peer| peer.queue.undelivered()) {
             let others = state.queues_except(node);
             PeerQueue::push_to_all(others, || gap.encode([&[GAP_OF_NODE][..], &node.0.to_le_bytes()].concat()));
         }
     }
 
-    /// Returns false if a node has reported no subscribers, or nothing recently. Always true below feature level 6.
+    /// Returns false if a node has reported no subscribers, or nothing recently.
     pub fn may_have_subscribers(&self, node: NodeId) -> bool {
-        !Level::ALL_CLIENTS.is_in_force() || self.state.lock().remote.may_have_subscribers(node)
+        self.state.lock().remote.may_have_subscribers(node)
     }
 
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
@@ -307,9 +301,7 @@ impl PubSub {
     pub(crate) fn return_slot_leases(&self) {
         let state = self.state.lock();
         state.peers.values().for_each(|peer| peer.slot_lease.retire());
-        if Level::ROUTED_MESSAGES.is_in_force() {
-            PeerQueue::push_to_all(state.peers.values().map(|peer| &peer.queue), || vec![LEASE_RETURNED]);
-        }
+        PeerQueue::push_to_all(state.peers.values().map(|peer| &peer.queue), || vec![LEASE_RETURNED]);
     }
 
     /// Drops this node's lease on a peer's slots, so that the peer gets the messages of all slots again.
@@ -443,15 +435,12 @@ impl State {
     }
 
     fn send_count(&self, kind: Subscription, name: &[u8]) {
-        if Level::ALL_CLIENTS.is_in_force() {
-            PeerQueue::push_to_all(self.peers.values().map(|peer| &peer.queue), || self.count_record(kind, name));
-        }
+        PeerQueue::push_to_all(self.peers.values().map(|peer| &peer.queue), || self.count_record(kind, name));
     }
 
     fn publish(&mut self, code: u8, channel: &[u8], message: &[u8]) -> usize {
         let is_sharded = code == SHARD_MESSAGE;
-        let is_routed = !self.peers.is_empty() && records::is_routed(code);
-        let routed = is_routed.then(|| (slot_of(channel), Instant::now()));
+        let routed = (!self.peers.is_empty()).then(|| (slot_of(channel), Instant::now()));
         let peers = self.peers.values();
         let peers = peers.filter(|peer| routed.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
         PeerQueue::publish_to_all(peers.map(|peer| &peer.queue), || {

@@ -1,5 +1,4 @@
-//! The records that nodes send each other. Types 2 to 4 need feature level 6, types 5 to 7 level 7,
-//! type 8 level 8, and types 9 to 12 level 9.
+//! The records that nodes send each other. Types 9 to 12 need feature level 9.
 //!
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
@@ -19,7 +18,6 @@
 use super::gaps::Gap;
 use super::inbox::Subscription;
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
-use crate::level::Level;
 use crate::types::NodeId;
 
 pub(super) const MESSAGE: u8 = 0;
@@ -81,19 +79,13 @@ pub(super) fn push_count(records: &mut Vec<u8>, kind: Subscription, name: &[u8],
     push_varint(records, count as u64);
 }
 
-/// Returns whether slot leases apply to the messages with this code.
-pub(super) fn is_routed(code: u8) -> bool {
-    code == SHARD_MESSAGE || Level::ROUTED_MESSAGES.is_in_force()
-}
-
-/// Copies `records` without the messages to which slot leases apply and whose channel `is_wanted` rejects. Returns
-/// `None` if there is no such message.
+/// Copies `records` without the messages whose channel `is_wanted` rejects. Returns `None` if there is no such message.
 pub(super) fn without_unwanted(records: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let (mut reader, mut kept) = (Reader::new(records, "queued records"), None);
     while reader.remaining() > 0 {
         let (before, rest) = records.split_at(records.len() - reader.remaining());
         match Record::decode(&mut reader).expect("this process has encoded the records") {
-            Record::Message { code, channel, .. } if is_routed(code) && !is_wanted(channel) => {
+            Record::Message { channel, .. } if !is_wanted(channel) => {
                 kept.get_or_insert_with(|| before.to_vec());
             }
             _ => kept.iter_mut().for_each(|kept| kept.extend_from_slice(&rest[..rest.len() - reader.remaining()])),

@@ -1,5 +1,5 @@
 //! Sends a channel's messages only to the nodes that may have a subscriber in the channel's slot. A pattern counts for
-//! all slots. Below feature level 8, only the messages of shard channels are filtered.
+//! all slots.
 //!
 //! A publishing node sends a peer all messages, unless it holds the peer's *slot lease*. The lease lists the slots in
 //! which the peer has subscribers. Before the peer confirms a subscription in another slot, it revokes its leases. If a

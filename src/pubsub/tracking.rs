@@ -9,7 +9,7 @@
 //! ```text
 //! all keys   0 u8
 //! some keys  1 u8 | the writer's tracker u64 | keys: varint | for each: length varint, key
-//! a script has read a key (since level 6)  2 u8 | its tracker u64 | length varint, key
+//! a script has read a key  2 u8 | its tracker u64 | length varint, key
 //! ```
 
 use std::collections::BTreeMap;

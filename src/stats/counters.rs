@@ -296,11 +296,6 @@ impl Counters {
 }
 
 impl ShardStats {
-    /// Returns a measure of the replica's work: log entries plus batches of reads.
-    pub fn operations(&self) -> u64 {
-        self.entries.load(Ordering::Relaxed) + self.read_batches.sum()
-    }
-
     pub(crate) fn snapshot_begins(&self, now: UnixMs) {
         self.snapshot_began_ms.store(now.0, Ordering::Relaxed);
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::common_prefixes::CommonPrefixes;
-use crate::level::Level;
 use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX};
 
 /// Counted since the start or `CONFIG RESETSTAT`.
@@ -88,19 +87,14 @@ impl CrossShard {
         ]
     }
 
-    /// Returns a transaction's time limit. Below the feature level that renews locks, the default is shorter, because
-    /// older builds would treat a longer transaction as abandoned.
+    /// Returns a transaction's time limit.
     pub fn time_max(&self) -> Duration {
-        match self.max_ms.load(Relaxed) {
-            CROSS_SHARD_MAX_MS_DEFAULT if !Level::LONG_TRANSACTIONS.is_in_force() => DRIVER_SILENCE_MAX / 2,
-            max_ms => Duration::from_millis(max_ms),
-        }
+        Duration::from_millis(self.max_ms.load(Relaxed))
     }
 
     /// Returns the time without progress after which a transaction is overdue.
     pub fn overdue_after(&self) -> Duration {
-        let twice = self.time_max() * 2;
-        if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
+        (self.time_max() * 2).min(DRIVER_SILENCE_MAX)
     }
 
     /// Returns the longest wait for a lock that a leader ends early if the lock is a lasting one.

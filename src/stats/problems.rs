@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::ordered::ColdSort;
 
 /// With this text, `index-building` is only a warning, because the build blocks no search that worked before. It has no
-/// code of its own, because operators' scripts wait for `index-building`, and older nodes must be able to decode it.
+/// code of its own, because operators' scripts wait for `index-building`.
 pub(crate) const FIRST_INDEX_BUILD: &str =
     "a new search index or field is being built, and its searches wait; FT.INFO shows the progress";
 
@@ -101,8 +101,7 @@ impl Code {
 
     /// Returns the feature level from which other nodes can decode this code.
     pub(crate) fn level(self) -> Level {
-        let added = [(Self::ClientsRefused, Level::REFUSED_CLIENTS), (Self::DiskStalled, Level::SLOWNESS)];
-        added.into_iter().find(|&(first, _)| self as u8 >= first as u8).map_or(Level::PROBLEMS, |(_, level)| level)
+        if self as u8 >= Self::ClientsRefused as u8 { Level::REFUSED_CLIENTS } else { Level::LAST_RELEASE }
     }
 
     /// Returns whether restarting a node with such a problem would do harm.

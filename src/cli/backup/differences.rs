@@ -4,32 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backup::{Details, Meta};
 use crate::cli::AdminError;
+use crate::cli::legacy::details_of;
 use crate::cli::pipeline::Pipeline;
-use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::resp::client::Value;
-use crate::settings::Settings;
-use crate::storage::KeyspaceRules;
+use crate::settings::is_removed;
 use crate::types::text::{key, one_line};
 
 pub(super) struct Differences {
     pub(super) lines: Vec<String>,
     /// The target evicts keys, and lacks a keyspace that protected some keys from eviction on the source.
     pub(super) endangers_keys: bool,
-}
-
-/// Reconstructs the details for an archive of 0.5.0, which records neither keyspace policies nor per-node settings.
-fn details_of(meta: &Meta) -> anyhow::Result<Details> {
-    let (rules, defaults) = (KeyspaceRules::decode(&meta.keyspaces)?, Settings::default());
-    let mut settings = meta.settings.clone();
-    let is_default = |name: &str| meta.settings.iter().all(|(changed, _)| changed != name);
-    let unchanged = crate::settings::SETTINGS
-        .iter()
-        .filter(|it| it.is_shared_at(Level::BACKUP) && !it.sensitive && is_default(it.name));
-    settings.extend(unchanged.map(|spec| (spec.name.to_owned(), defaults.get(spec.setting))));
-    settings.push(("default-engine".to_owned(), rules.default_engine().to_string()));
-    settings.push(("databases".to_owned(), meta.databases.to_string()));
-    Ok(Details { settings, keyspaces: rules.tables(), ..Details::default() })
 }
 
 /// Compares settings and keyspaces. `restored` are the settings that the restore will set. `keyspaces` are the target's
@@ -42,7 +27,7 @@ pub(super) fn compare(
 ) -> anyhow::Result<Differences> {
     let source = details.clone().map_or_else(|| details_of(meta), Ok)?;
     let (mut lines, mut unknown, mut policy) = (Vec::new(), 0, "noeviction".to_owned());
-    for (name, theirs) in &source.settings {
+    for (name, theirs) in source.settings.iter().filter(|(name, value)| !is_removed(name, value)) {
         let (own, is_restored) = (target.setting(name)?, restored.iter().any(|(it, _)| it == name));
         let Some(own) = own else {
             unknown += 1;

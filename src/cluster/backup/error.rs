@@ -5,7 +5,6 @@ use std::io;
 use crate::backup::ArchiveError;
 use crate::cluster::metadata::MetadataError;
 use crate::cluster::node::errors::NodeError;
-use crate::level::Level;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -15,8 +14,6 @@ pub enum BackupError {
     CoordinatorNotConfigured,
     #[error("this node is not in a cluster yet")]
     NoCluster,
-    #[error("backups require feature level {}; upgrade all nodes, and remove any max-feature-level", Level::BACKUP)]
-    LevelTooLow,
     #[error("the cluster has no coordinator at the moment; try again")]
     NoCoordinator,
     #[error("{0}")]
@@ -24,9 +21,8 @@ pub enum BackupError {
     #[error("another server writes to the archive; stop it, and take the archive over")]
     OtherWriter,
     #[error(
-        "below feature level {}, the old or the new writer would ignore a fence; keep the old writer's clients away by \
-         other means, and pass --no-fence",
-        Level::TAKE_OVERS
+        "the archive's writer is below feature level 8, and would ignore a fence; keep its clients away by other \
+         means, and pass --no-fence"
     )]
     CannotFence,
     #[error("marks require 'backup-continuous yes'; run a full backup instead")]

@@ -95,7 +95,7 @@ pub(super) fn describe(reports: &Reports, state: Option<&ClusterState>) -> Optio
     })
 }
 
-/// Polls all nodes that are not known to be down. The feature level of backups must be in force.
+/// Polls all nodes that are not known to be down.
 pub(super) async fn gather(node: &ClusterNode, state: &ClusterState, overview: Option<Overview>) -> Reports {
     let overview = &overview;
     let ask = |other: NodeId| async move {

@@ -10,7 +10,6 @@ use super::record::Record;
 use super::state::Backups;
 use crate::clock;
 use crate::codec::{self, Decode, Encode};
-use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::types::{NodeId, UnixMs};
 
@@ -53,9 +52,7 @@ impl Backups {
 
     /// Records the key with which this node encrypts, if it has one.
     pub(super) async fn announce_key(&self, record: &Record) -> Result<(), BackupError> {
-        let Some(own) = self.archive.key_ids().into_iter().next().filter(|_| Level::PROBLEMS.is_in_force()) else {
-            return Ok(());
-        };
+        let Some(own) = self.archive.key_ids().into_iter().next() else { return Ok(()) };
         let this = self.node().map_or(NodeId::STANDALONE, |node| node.number);
         let edit = |stored: &mut Option<KeyUse>| {
             // Reading the record here is safe: `edit_value` commits only if the metadata is still unchanged.

@@ -13,8 +13,8 @@
 //!
 //! # Invariants
 //! - A client's write never waits for the storage. A server's start and stop wait for it only for a bounded time.
-//! - From feature level 6, a node writes to an archive only for one lease period after it has read the record's ID and
-//!   its cluster's token there. The `id` object, take-overs and the lease's renewals are exempt.
+//! - A node writes to an archive only for one lease period after it has read the record's ID and its cluster's token
+//!   there. The `id` object, take-overs and the lease's renewals are exempt.
 //! - Times never go back within a chain: a new chain begins instead.
 //! - The manifest of a full backup is written after everything that it needs.
 //! - Each step of a job is idempotent, so the next coordinator continues from the record.

@@ -9,7 +9,7 @@ use super::error::BackupError;
 use super::knowledge::Found;
 use super::record::Record;
 use super::state::Backups;
-use super::{jobs, marks, storage, writer};
+use super::{jobs, marks, storage};
 use crate::backup::ChainId;
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
@@ -57,9 +57,6 @@ impl Backups {
     /// See [`BackupError`].
     pub async fn order(self: &Arc<Self>, order: Order) -> Result<UnixMs, BackupError> {
         self.metadata().ok_or(BackupError::NoCluster)?;
-        if !Level::BACKUP.is_in_force() {
-            return Err(BackupError::LevelTooLow);
-        }
         self.wait_for_lease().await;
         // The mark of this order must know of the flushes that this node has run.
         wait_until(|| !self.has_unrecorded_flush()).await;
@@ -95,10 +92,7 @@ impl Backups {
     /// # Errors
     /// See [`BackupError`]. The name of a kept mark cannot be used again.
     pub async fn name_mark(self: &Arc<Self>, name: &str, is_kept: bool) -> Result<UnixMs, BackupError> {
-        if is_kept {
-            writer::require(Level::ARCHIVE_WRITER)?;
-        }
-        if Level::ARCHIVE_WRITER.is_in_force() && self.options.is_continuous {
+        if self.options.is_continuous {
             self.wait_for_lease().await;
             self.wait_for_archive().await?;
             if self.archive.keeper_of(name).await?.is_some() {

@@ -21,7 +21,6 @@ use crate::clock;
 use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
 use crate::cluster::node::{ClusterNode, OptionalNode};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::raft::SharedLog;
 use crate::runtime;
 use crate::settings::Settings;
@@ -148,7 +147,7 @@ impl Backups {
     /// Returns whether this process takes marks and runs the jobs.
     pub fn is_coordinator(&self) -> bool {
         let leads = || self.metadata().is_some_and(|metadata| metadata.group().read_gate());
-        Level::BACKUP.is_in_force() && !self.is_ending() && (self.node().is_none() || leads())
+        !self.is_ending() && (self.node().is_none() || leads())
     }
 
     pub fn is_ending(&self) -> bool {
@@ -194,7 +193,7 @@ impl Backups {
 
     /// Returns the record, if the last successful check of the archive allowed this node to write.
     fn active(&self) -> Option<Arc<Record>> {
-        self.record().filter(|record| Level::BACKUP.is_in_force() && self.storage.is_verified(record))
+        self.record().filter(|record| self.storage.is_verified(record))
     }
 
     /// Returns the current chain, if the last successful check of the archive allowed this node to write.
@@ -204,7 +203,7 @@ impl Backups {
 
     /// Returns the current chain, even if this node is not allowed to write to the archive.
     pub(super) fn recorded_chain(&self) -> Option<ChainId> {
-        self.record().filter(|_| Level::BACKUP.is_in_force())?.chain_id()
+        self.record()?.chain_id()
     }
 
     /// Returns the full backup for which leaders must upload images.

@@ -73,7 +73,7 @@ impl Backups {
     /// Stores the result of a retention run in the metadata, for all nodes.
     pub(super) async fn note_retention(&self, error: Option<String>) -> Result<(), BackupError> {
         let error = error.unwrap_or_default();
-        if !Level::PROBLEMS.is_in_force() || self.retention_error().unwrap_or_default() == error {
+        if self.retention_error().unwrap_or_default() == error {
             return Ok(());
         }
         self.edit_value(RETENTION_ERROR, |stored| *stored = Some(error.clone())).await
@@ -113,7 +113,6 @@ impl Backups {
             }
             None => status.is_stale = has_settled && self.metadata().is_some(),
         }
-        let is_held_back = self.metadata().is_some() && !Level::BACKUP.is_in_force();
         let stale = || match (status.restorable_ms, status.last_full_finished_ms) {
             (0, _) => "nothing can be restored yet".to_owned(),
             (point, full) => format!(
@@ -124,7 +123,6 @@ impl Backups {
         };
         let is_in_future = status.restorable_ms - clock::wall().0 > clock::SKEW_MAX_MS;
         let problems = [
-            is_held_back.then(|| BackupError::LevelTooLow.to_string()),
             status.storage_error.clone(),
             summary.job_problem.filter(|_| status.storage_error.is_none()),
             status.gap.as_ref().map(|reason| format!("gap until the next full backup: {reason}")),
@@ -160,9 +158,6 @@ impl Backups {
 
 /// Returns the status for `kvorum cluster status`, from fresh reports; `None` if no node has a `backup-url`.
 pub(in crate::cluster) async fn of_cluster(node: &ClusterNode, state: &ClusterState) -> Option<BackupStatus> {
-    if !Level::BACKUP.is_in_force() {
-        return node.backups().map(|backups| backups.status());
-    }
     let reports = exchange::gather(node, state, None).await;
     let storage_error = exchange::describe(&reports, Some(state));
     match node.backups() {

@@ -154,8 +154,7 @@ impl Backups {
             // A cluster adopts a URL only when all nodes have restarted with it, and a standalone server at once.
             None => self.node().is_none(),
         };
-        let is_on = self.options.is_continuous && Level::BACKUP.is_in_force();
-        is_on && is_writer && is_whole && !self.is_replaced() && !self.is_fenced()
+        self.options.is_continuous && is_writer && is_whole && !self.is_replaced() && !self.is_fenced()
     }
 
     /// Makes the present state restorable, or returns why it is not.
@@ -194,7 +193,7 @@ impl Backups {
     /// Pauses the writes of the nodes that keep running, if no mark will be possible after this stop. Returns whether
     /// this call began the pause. The shutdown withdraws it.
     async fn pause_if_last(&self, census: Census, is_paused: &mut bool) -> bool {
-        let is_due = !census.keeps_majority && census.is_any_running && !*is_paused && Level::PROBLEMS.is_in_force();
+        let is_due = !census.keeps_majority && census.is_any_running && !*is_paused;
         let Some(node) = self.node().filter(|_| is_due) else { return false };
         let Some(server) = node.server.get().and_then(Weak::upgrade) else { return false };
         let pause = ClientPause { until_ms: clock::now().0 + PAUSE_MS, holds_reads: false };

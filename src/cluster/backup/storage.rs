@@ -80,7 +80,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     while !backups.is_ending() {
         backups.update_fence().await;
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        // Check again when any of these changes. The level matters because `announce_key` is a no-op at low levels.
+        // Check again when any of these changes. The level matters because the archive's `id` states it.
         let version = record.as_ref().map(|record| {
             (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record), Level::in_force())
         });

@@ -97,10 +97,6 @@ impl Claim {
         read: &Read,
     ) -> Result<Found, BackupError> {
         let Read { owner: Owner { writer, .. }, asked, is_coordinator } = *read;
-        if !Level::ARCHIVE_WRITER.is_in_force() {
-            self.has_written = true;
-            return Ok(Found::Own);
-        }
         // A later take-over by an operator is final, even if the new writer is down and does not renew its lease.
         if read.owner.take_overs().last > backups.succession().own {
             backups.archive.write_until(asked.into_std());
@@ -130,7 +126,7 @@ impl Claim {
             || writer.is_some_and(|it| !tokens.known.contains(&it.token) && self.used.1.contains(&it.token));
         let other = match (writer, record.chain_id()) {
             _ if is_late => None,
-            // A writer at feature level 5 holds no lease. Only its marks show that it is running.
+            // An archive of feature level 5 names no writer. Only its marks show whether one is still running.
             (None, Some(chain)) if !self.has_written => {
                 let from = record.last_full.map(|full| full.mark).unwrap_or_default();
                 let renewal =
@@ -278,10 +274,9 @@ impl Backups {
     /// stays. With `fences`, the earlier writers refuse clients' writes once they read the take-over, and this call
     /// waits until a writer that can reach the archive has done so.
     pub(super) async fn become_writer(&self, fences: bool) -> Result<(), BackupError> {
-        require(Level::ARCHIVE_WRITER)?;
         let (record, url) = (self.record().ok_or(BackupError::NoCoordinator)?, &self.options.url);
         let found = self.archive.read_owner(true).await?.unwrap_or_else(|| Owner::unclaimed(record.archive));
-        if fences && !(found.can_be_fenced() && Level::TAKE_OVERS.is_in_force()) {
+        if fences && !found.can_be_fenced() {
             return Err(BackupError::CannotFence);
         }
         let earlier = found.take_overs();
@@ -321,9 +316,4 @@ fn fence_delay(found: &Owner) -> Duration {
     }
     // The fence is only found in `id`, and the interval until the next check begins when the last one has ended.
     CHECK_TIMEOUT + (Duration::from_millis(old.lease_ms).saturating_sub(LEASE_SLACK) / 2).min(CHECK_MAX)
-}
-
-pub(super) fn require(level: Level) -> Result<(), BackupError> {
-    let refusal = || BackupError::NotReady(format!("this requires feature level {level}"));
-    level.is_in_force().then_some(()).ok_or_else(refusal)
 }

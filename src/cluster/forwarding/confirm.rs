@@ -10,8 +10,8 @@ use crate::shard::{CommandBatch, ExecuteOptions};
 use crate::types::{NodeId, ReadPolicy};
 
 /// Under `ReadIndex`, makes a replica pass a read barrier, so that its next response reflects all writes acknowledged
-/// before this call. A no-op under other policies. A remote replica is sent an empty batch of reads, which every
-/// release understands. If the replica is not the leader, the error holds the leader, if known.
+/// before this call. A no-op under other policies. A remote replica is sent an empty batch of reads. If the replica
+/// is not the leader, the error holds the leader, if known.
 pub(crate) async fn confirm(
     node: Option<&ClusterNode>,
     target: &Target,

@@ -15,7 +15,6 @@ use super::state::Abandoned;
 use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, services};
-use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::runtime::spawn_on;
 use crate::shard::outcomes::{Attempt, Fate, Resolution};
@@ -48,8 +47,8 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     spawn_on(node.bus.runtime(), drop_silent_senders(Arc::downgrade(node)));
 }
 
-/// Determines the outcome of an attempt that is known not to be in the log up to entry `after`. Below feature level 7,
-/// a write has no `Attempt`, and its outcome is unknown.
+/// Determines the outcome of an attempt that is known not to be in the log up to entry `after`. The outcome of a
+/// write without an `Attempt` is unknown.
 pub async fn recover(
     node: &ClusterNode,
     target: &Target,
@@ -142,7 +141,8 @@ async fn drop_silent_senders(node: Weak<ClusterNode>) {
     loop {
         tokio::time::sleep(SILENCE_CHECK).await;
         let Some(node) = node.upgrade() else { return };
-        if Level::FAILOVER.is_in_force() && !node.factory.counters.planted.has(Bug::NoFence) {
+        // A node that is in no cluster yet exchanges no probes, so its peers' silence means nothing.
+        if node.state().is_some() && !node.factory.counters.planted.has(Bug::NoFence) {
             node.bus.end_forwarding_of_silent_nodes(SILENT_CHECKS);
         }
     }

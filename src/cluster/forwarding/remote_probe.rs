@@ -1,4 +1,4 @@
-//! Sends a [`Probe`], a blocked client's long poll of its keys, to a leader on another node. Requires feature level 5.
+//! Sends a [`Probe`], a blocked client's long poll of its keys, to a leader on another node.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,10 +32,8 @@ use crate::bus::{Body, Class, Incoming, Urgency};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, errors, services};
 use crate::codec::{DecodeError, Reader};
-use crate::level::Level;
 use crate::limits::{BUS_FRAME_MAX_BYTES, REMOTE_WAITS_MAX};
 use crate::resp::ReplyBuffer;
-use crate::runtime;
 use crate::shard::outcomes::Position;
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
 use crate::types::{LogIndex, NodeId, ShardId};
@@ -63,9 +61,6 @@ const LOST: Answer = Answer::Over(Blocked::Lost(LogIndex(0)));
 const CANCELLED: u8 = 5;
 const MOVED: u8 = 6;
 
-/// The delay before resending a cancellation to an unreachable leader.
-const CANCEL_RETRY: Duration = Duration::from_millis(100);
-
 /// How much longer than `REMOTE_WAIT_MAX` the response may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -86,9 +81,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     wait_here(&leader, shard, remote_wait, incoming).await.map_err(|error| error.to_string())
                 };
                 // An interrupted wait may have popped an element, so the client must not simply keep waiting.
-                let cut_off =
-                    |_| if Level::FAILOVER.is_in_force() { vec![wire::LOST].into() } else { refused(errors::UNKNOWN) };
-                Ok(node.on_workers(waiting).await.unwrap_or_else(cut_off))
+                Ok(node.on_workers(waiting).await.unwrap_or_else(|_| vec![wire::LOST].into()))
             }
         }),
     );
@@ -173,7 +166,7 @@ async fn wait_here(
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
     // Resolve XREAD's `$` and return the ID at once. Otherwise a new leader would resolve `$` again and skip entries.
     let has_last_id = || batch.single().is_some_and(|step| step.args.iter().any(|arg| arg == b"$"));
-    let is_unresolved = place == 0 && batch.is_read_only() && Level::FAILOVER.is_in_force() && has_last_id();
+    let is_unresolved = place == 0 && batch.is_read_only() && has_last_id();
     // A client that could not be registered also gets just one check of its keys, without waiting.
     let lasts = if remote_wait.is_some() && !is_unresolved { REMOTE_WAIT_MAX } else { Duration::ZERO };
     let is_last = left.is_some_and(|left| left <= lasts);
@@ -294,26 +287,7 @@ pub(crate) async fn ask(
         Err(error) if error.is_unsent() => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
         Err(BusError::TooLarge) => Answer::Failed(errors::TOO_LARGE.to_owned()),
         Err(BusError::Refused(_)) => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
-        Err(_) => {
-            if batch.attempt.is_none() && !batch.is_read_only() {
-                runtime::spawn(cancel_with_retry(Arc::clone(node), shard, leader, ticket));
-            }
-            LOST
-        }
-    }
-}
-
-/// Cancels a wait whose response was lost, with retries. Used below feature level 7. The leader may not have noticed
-/// that the connection is gone, and the old wait must not pop an element meant for the client's next request.
-async fn cancel_with_retry(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
-    let peer = leader.into();
-    let end = clock::instant() + REMOTE_WAIT_MAX;
-    while clock::instant() < end {
-        let body = Bytes::copy_from_slice(&ticket.to_le_bytes());
-        if node.bus.call(&peer, Class::Forward, services::CANCEL_WAIT, shard.0, body, REMOTE_WAIT_MAX).await.is_ok() {
-            return;
-        }
-        tokio::time::sleep(CANCEL_RETRY).await;
+        Err(_) => LOST,
     }
 }
 

@@ -54,10 +54,9 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
-            let mailbox = Mailbox::of_connection(incoming.has_ended, wire::wants_logs(&incoming.payload));
+            let mailbox = Mailbox::of_connection(incoming.has_ended, true);
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
-            let wants_work = wire::wants_work(&incoming.payload);
             let must_flush = must_flush_messages(&shard, &batch);
             let publisher = batch.may_publish().then(|| (Arc::clone(&node), batch.is_told_to_publish()));
             let executing = async move {
@@ -82,7 +81,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     }
                 }
                 let logged = mailbox.take_relayed();
-                Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
+                Ok(answer_with_work(executed, mailbox.take_work_ns(), &logged))
             };
             if is_short {
                 executing.await
@@ -113,6 +112,7 @@ fn interrupted_response(batch: &CommandBatch) -> Executed {
     match batch.attempt {
         Some(attempt) => Executed::Lost(attempt.sent_at.index),
         None if batch.is_read_only() => Executed::NotLeader(None),
+        // A node of 0.8.0 gives its writes no IDs until it has read its metadata.
         None => Executed::Refused(UNKNOWN),
     }
 }

@@ -4,19 +4,20 @@
 //! little-endian, and varints are encoded as in `codec::reader`. The frame's group is the shard.
 //!
 //! ```text
-//! request  version u8 = 1 | RESP version u8 | flags u8: 1 lookups touch keys, 2 lookups are counted, 4 sender
-//!          understands code 3, 8 (since level 5) sender understands code 6
+//! request  version u8 = 1 | RESP version u8 | flags u8: 1 lookups touch keys, 2 lookups are counted, 4 and 8
+//!          always set, because a leader of 0.8.0 sends codes 3 and 6 only then
 //!          read policy u8 | with flag 64, script sources: count varint | for each: length varint, bytes
 //!          commands: varint | for each: kind u8 (0 write, 1 read, 2 MULTI block, 3 watched block) | for a read:
 //!          database varint | for a block: its commands varint | if watched: the watch's origin u64, number u64
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
-//!          with flag 32, since level 4, the slots that all-keys commands apply to: length varint, a `SlotSet`
-//!          with flag 16, since level 7, the attempt: lane u64 | sequence varint | term varint | index varint
+//!          with flag 32, the slots that all-keys commands apply to: length varint, a `SlotSet`
+//!          with flag 16, the attempt: lane u64 | sequence varint | term varint | index varint
 //!          after code 9, the milliseconds that the reads have waited: varint
 //! response version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
-//!          code 1 not leader  leader u64, 0 if unknown
+//!          code 1 not leader  leader u64, 0 if unknown; no write was executed. Also sent by a leader that is stopping,
+//!                             or that has given up on the batch because its client may have left
 //!          code 2 refused     the error text, UTF-8
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
 //!          code 4 resend the batch with its script sources; nothing was executed
@@ -27,12 +28,8 @@
 //!          code 9 (since level 9) the reads are still waiting, and must be sent again if their client is still there
 //! ```
 //!
-//! Since level 5, a response may have fewer replies than the batch has requests. The remaining requests are handed
-//! back, because a script accessed keys outside its slots. Only a sender at that level asks for this, in the script's
-//! invocation.
-//!
-//! Code 3 needs no feature level, because a build that does not know it ignores flag 4. Flag 128 is not sent below
-//! level 3, where no client has a tracker, and code 5 is not sent below level 4, where no slot migrates.
+//! A response may have fewer replies than the batch has requests. The remaining requests are handed back, because a
+//! script accessed keys outside its slots. The sender asks for this in the script's invocation.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -43,7 +40,6 @@ use crate::bus::Body;
 use crate::cluster::node::errors::REPLY_TOO_LONG;
 use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
 use crate::command::CommandOutcome;
-use crate::level::Level;
 use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES};
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
@@ -79,10 +75,7 @@ const FLAG_TRACKER: u8 = 128;
 pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
     let protocol = if options.protocol == Protocol::Resp3 { 3 } else { 2 };
     let flag = |is_set, flag| if is_set { flag } else { 0 };
-    let flags = flag(options.touch, FLAG_TOUCH)
-        | flag(options.count, FLAG_COUNT)
-        | FLAG_WORK
-        | flag(Level::REDIS_8.is_in_force(), FLAG_LOGS);
+    let flags = flag(options.touch, FLAG_TOUCH) | flag(options.count, FLAG_COUNT) | FLAG_WORK | FLAG_LOGS;
     let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 48);
     out.extend_from_slice(&[VERSION, protocol, flags, options.policy as u8]);
     batch.encode(&mut out);
@@ -153,15 +146,6 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
 
 pub(super) fn has_texts(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_TEXTS != 0
-}
-
-pub(super) fn wants_work(request: &[u8]) -> bool {
-    request[FLAGS_AT] & FLAG_WORK != 0
-}
-
-/// Returns whether the sender wants the slow and large commands relayed for its own logs.
-pub(super) fn wants_logs(request: &[u8]) -> bool {
-    request[FLAGS_AT] & FLAG_LOGS != 0
 }
 
 pub(super) fn answer_lacks_text() -> Body {
@@ -310,8 +294,8 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
         code @ (DONE | TOOK_LONG) => {
             let work = Duration::from_nanos(if code == TOOK_LONG { reader.varint()? } else { 0 });
             let count = reader.varint()?;
-            if count > commands as u64 || (count < commands as u64 && !Level::TRANSACTIONS.is_in_force()) {
-                return Err(reader.error("the number of replies differs from the number of commands"));
+            if count > commands as u64 {
+                return Err(reader.error("more replies than commands"));
             }
             let mut ends = Vec::with_capacity(commands);
             let mut end = 0usize;

@@ -14,7 +14,6 @@ use super::errors::NodeError;
 use super::{ClusterNode, services};
 use crate::cluster::metadata::records::Endpoint;
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::raft::Screen;
 use crate::runtime::join_all;
 use crate::settings::Setting;
@@ -92,19 +91,17 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
     for round in 0.. {
         let Some(node) = node.upgrade() else { return };
         let (state, own) = (node.state(), endpoint(&node));
-        if state.as_ref().is_none_or(|state| state.level >= Level::MEMBERSHIP) {
-            if state.is_some_and(|state| state.record_at(node.number, &own).as_ref() != state.nodes.get(&node.number)) {
-                told.clear();
-            }
-            // Skip peers until histories are compared, so that a clone of a node cannot attract that node's traffic.
-            let (mut peers, screen) = (node.bus.known_nodes(), Screen::of(&node.bus));
-            peers.retain(|peer| screen.admits(*peer));
-            let in_turn = peers.get(round % peers.len().max(1));
-            let due = peers.iter().filter(|peer| !told.contains(*peer) || Some(*peer) == in_turn);
-            let answered = join_all(due.map(|peer| announce(&node, *peer, &own))).await;
-            told.extend(answered.into_iter().flatten());
+        if state.is_some_and(|state| state.record_at(node.number, &own).as_ref() != state.nodes.get(&node.number)) {
+            told.clear();
         }
-        drop(node);
+        // Skip peers until histories are compared, so that a clone of a node cannot attract that node's traffic.
+        let (mut peers, screen) = (node.bus.known_nodes(), Screen::of(&node.bus));
+        peers.retain(|peer| screen.admits(*peer));
+        let in_turn = peers.get(round % peers.len().max(1));
+        let due = peers.iter().filter(|peer| !told.contains(*peer) || Some(*peer) == in_turn);
+        let answered = join_all(due.map(|peer| announce(&node, *peer, &own))).await;
+        told.extend(answered.into_iter().flatten());
+        drop((screen, node));
         tokio::time::sleep(ROUND).await;
     }
 }

@@ -1,5 +1,4 @@
-//! The host name and member ports that each node advertises to clients, in addition to its metadata record. Requires
-//! feature level 5.
+//! The host name and member ports that each node advertises to clients, in addition to its metadata record.
 //!
 //! Listings travel with the probes, not through the metadata: a port may change on each start, and clients must learn
 //! it even while the metadata group has no leader.

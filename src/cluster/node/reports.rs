@@ -52,7 +52,7 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) clock_ahead_ms: i64,
     /// The texts of critical problems whose codes are newer than the active feature level.
     pub(in crate::cluster) troubles: Vec<String>,
-    /// Since level 5. Must remain the last field, because older builds ignore it only as trailing bytes.
+    /// Must remain the last field, because a starting node of 0.8.0 omits it.
     pub(in crate::cluster) health: Health,
 }
 
@@ -63,8 +63,8 @@ pub(in crate::cluster) struct LedGroup {
     pub(in crate::cluster) voters: BTreeSet<NodeId>,
     /// The members that have not responded recently.
     pub(in crate::cluster) unheard: BTreeSet<NodeId>,
-    /// The replica's operation count. Only coordinators of older builds read it.
-    pub(in crate::cluster) operations: u64,
+    /// Always 0 and never read. It is part of the encoding that 0.8.0 expects.
+    pub(in crate::cluster) unused: u64,
     /// The snapshots in flight, by receiver.
     pub(in crate::cluster) copies: BTreeMap<NodeId, CopyProgress>,
 }
@@ -72,17 +72,14 @@ pub(in crate::cluster) struct LedGroup {
 impl LedGroup {
     fn of(group: &Group) -> Option<Self> {
         let status = group.status_as_leader()?;
-        Some(Self { voters: status.voters, unheard: group.unheard(), copies: group.copies(), ..Self::default() })
+        Some(Self { voters: status.voters, unheard: group.unheard(), unused: 0, copies: group.copies() })
     }
 }
 
 impl Report {
     fn of(node: &ClusterNode) -> Self {
         let shards = node.shards.all();
-        let of_shards = shards.iter().filter_map(|shard| {
-            let led = LedGroup::of(shard.group())?;
-            Some((shard.id(), LedGroup { operations: shard.stats.operations(), ..led }))
-        });
+        let of_shards = shards.iter().filter_map(|shard| Some((shard.id(), LedGroup::of(shard.group())?)));
         let of_metadata = node.metadata().and_then(|metadata| LedGroup::of(metadata.group()));
         let groups = shards.iter().map(|shard| shard.group()).chain(node.metadata().map(|metadata| metadata.group()));
         let (finished, away) = (node.controller.finished_moves(), node.peers.away());
@@ -114,16 +111,11 @@ impl Report {
         self.is_disk_full || self.health.problems.iter().any(|problem| problem.code == Code::DiskStalled)
     }
 
-    /// Strips the fields that `level` does not have.
+    /// Removes the problems whose codes `level` lacks, and keeps the texts of the critical ones.
     fn at_level(mut self, level: Level) -> Self {
         let too_new = self.health.problems.extract_if(.., |problem| level < problem.code.level());
         self.troubles.extend(too_new.filter(Problem::is_critical).map(|it| it.text));
-        self.health.requests.take_if(|_| level < Level::GROWTH);
-        if level < Level::PLANTED_BUGS {
-            self.health.planted_bugs.clear();
-            self.health.error_replies = None;
-        }
-        if level < Level::INTEGRITY { Self { health: Health::default(), ..self } } else { self }
+        self
     }
 }
 
@@ -183,13 +175,7 @@ impl Reports {
             if other == node.number {
                 return Some(Report::of(node).at_level(Level::in_force()));
             }
-            if state.level >= Level::MEMBERSHIP {
-                return node.call(other, services::REPORT, &()).await.ok();
-            }
-            let Ok(ask::Reply::Replicas(replicas)) = node.ask(other, &ask::Question::Replicas).await else {
-                return None;
-            };
-            Some(Report { replicas, ..Report::default() })
+            node.call(other, services::REPORT, &()).await.ok()
         };
         let asking = state.nodes.keys().map(|&other| {
             let (report, is_late) = (report_of(other), is_late(other));
@@ -212,7 +198,7 @@ impl Reports {
         self.nodes.get(&node)?.replicas.get(&group.0)
     }
 
-    /// Returns `None` unless the replica is open and its node reports at level 5 or higher.
+    /// Returns `None` unless the replica is open and its node has reported its health.
     pub(in crate::cluster) fn replica_health(&self, shard: ShardId, node: NodeId) -> Option<&ReplicaHealth> {
         self.nodes.get(&node)?.health.replicas.get(&shard)
     }

@@ -20,7 +20,6 @@ use super::merge::Merge;
 use crate::clock;
 pub use crate::command::error::CROSS_SLOT;
 use crate::command::{CommandSpec, Shards, keys_of, slot_of_only_key};
-use crate::level::Level;
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::types::slot::slot_of;
@@ -126,10 +125,10 @@ impl Target {
         self.local.as_ref().filter(|shard| self.replicas.is_empty() || (shard.leads() && self.heard.lanes.are_fenced()))
     }
 
-    /// Takes a `Lane`, which gives IDs to a write's attempts. `None` on a standalone server, or below level 7.
+    /// Takes a `Lane`, which gives IDs to a write's attempts. `None` on a standalone server.
     #[inline]
     pub fn lane(&self) -> Option<Lane> {
-        (!self.replicas.is_empty() && Level::FAILOVER.is_in_force()).then(|| self.heard.lanes.take())
+        (!self.replicas.is_empty()).then(|| self.heard.lanes.take())
     }
 
     /// Returns whether this node, `own`, should have a complete replica.

@@ -1,4 +1,4 @@
-//! Carries a `ClientQuestion`, such as a CLIENT command or a search, to the other nodes. Requires feature level 6.
+//! Carries a `ClientQuestion`, such as a CLIENT command or a search, to the other nodes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -16,7 +16,6 @@ use tokio::sync::oneshot;
 use crate::cluster::node::pause::{ClientPause, IN_FLIGHT_MS, PauseOrder};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, services};
-use crate::level::Level;
 use crate::runtime::join_all;
 use crate::types::NodeId;
 use crate::{clock, codec, runtime};
@@ -57,7 +56,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
 
 /// Ends the pauses that this node issued. Called at shutdown.
 pub async fn withdraw_pauses(node: &Arc<ClusterNode>) {
-    if is_cluster_paused(node) && Level::PROBLEMS.is_in_force() {
+    if is_cluster_paused(node) && node.state().is_some() {
         withdraw(Arc::clone(node), node.pauses.order(None), WITHDRAW_AT_STOP).await;
     }
 }
@@ -71,7 +70,7 @@ async fn withdraw(node: Arc<ClusterNode>, order: PauseOrder, timeout: Duration) 
     };
     let tell_all = async {
         loop {
-            match node.state().filter(|state| state.level >= Level::PROBLEMS) {
+            match node.state() {
                 Some(state) => return join_all(state.nodes.keys().copied().map(tell)).await,
                 None => tokio::time::sleep(RETRY).await,
             }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! request  the sender's process u64 | chunk number u64 | records, see `pubsub::records`
-//! response empty; since level 6, one byte if the peer needs all of the sender's subscriber counts
+//! response empty, or one byte if the peer needs all of the sender's subscriber counts
 //! ```
 
 use std::collections::BTreeMap;
@@ -51,9 +51,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let delivered = Delivered::default();
     let handler = node.frame_handler(move |node, incoming| {
         let has_counts = deliver(&node.factory.pubsub, &delivered, &incoming).map_err(|error| error.to_string());
-        let respond = |has_counts| {
-            if has_counts || !Level::ALL_CLIENTS.is_in_force() { Body::default() } else { vec![1].into() }
-        };
+        let respond = |has_counts| if has_counts { Body::default() } else { vec![1].into() };
         std::future::ready(has_counts.map(respond))
     });
     node.bus.serve(services::PUBLISH, handler);
@@ -124,7 +122,7 @@ impl ClusterNode {
     /// Makes the other nodes call [`flush_messages`](Self::flush_messages). Does not wait for slow nodes.
     pub async fn flush_messages_of_peers(&self) {
         let mut peers = self.factory.pubsub.peers();
-        peers.retain(|&id, _| Level::REDIS_8.is_in_force() && self.is_connected(id));
+        peers.retain(|&id, _| self.is_connected(id));
         let ask = |&id| self.unless_slow(id, self.call::<(), ()>(id, services::FLUSH_MESSAGES, &()));
         let asking = Vec::from_iter(peers.keys().map(ask));
         let _ = tokio::time::timeout(2 * FLUSH_TIMEOUT, join_all(asking)).await;
@@ -184,15 +182,14 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
     let (pubsub, mut quiet_until) = (&node.factory.pubsub, clock::instant());
     for number in 0..u64::MAX {
         let records = tokio::time::timeout(HEARTBEAT, queue.next()).await.unwrap_or_default();
-        let tells_counts = Level::ALL_CLIENTS.is_in_force();
         if records.is_empty() && node.is_down(id) {
             continue;
         }
-        let gap = queue.take_gap().filter(|_| Level::FAILOVER.is_in_force());
+        let gap = queue.take_gap();
         // Heartbeats let a node with subscribers tell whether this process has survived a broken connection.
-        let needs_heartbeat = (tells_counts && pubsub.has_subscribers())
-            || (Level::CONFIRMED_MESSAGES.is_in_force() && pubsub.may_have_subscribers(id));
-        if (records.is_empty() && gap.is_none() && !needs_heartbeat) || !Level::PROGRAMS.is_in_force() {
+        let needs_heartbeat =
+            pubsub.has_subscribers() || (Level::CONFIRMED_MESSAGES.is_in_force() && pubsub.may_have_subscribers(id));
+        if records.is_empty() && gap.is_none() && !needs_heartbeat {
             // A chunk is empty if a new lease has shown that its messages have no subscribers any more.
             queue.note_confirmed(true);
             pubsub.withdraw_late(id);
@@ -207,9 +204,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             peer.is_unreachable.store(answer.is_err(), Relaxed);
             if let Ok(answer) = answer {
                 queue.note_confirmed(begun.elapsed() < CONFIRM_TIMEOUT / 2);
-                if tells_counts {
-                    pubsub.send_counts(&peer, !answer.is_empty());
-                }
+                pubsub.send_counts(&peer, !answer.is_empty());
                 pubsub.renew_slot_lease(&peer, node.request_slot_lease(id)).await;
                 break;
             }

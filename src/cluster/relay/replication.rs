@@ -15,7 +15,6 @@ use crate::cluster::node::ask::{self, ReplicaStatus};
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::raft::FsyncPolicy;
 use crate::runtime::{block_in_place, join_all};
 use crate::types::{NodeId, ShardId};
@@ -104,10 +103,7 @@ impl ClusterNode {
     async fn replicas_of_one(&self, node: NodeId, request: Option<Request>) -> Option<Replicas> {
         match request {
             Some(request) if node == self.number => answer(self, request).await.ok(),
-            Some(request) => {
-                debug_assert!(Level::PROGRAMS.is_in_force(), "REPLICAOF and WAITAOF are of this level");
-                self.call(node, services::REPLICATION, &request).await.ok()
-            }
+            Some(request) => self.call(node, services::REPLICATION, &request).await.ok(),
             None => match self.ask(node, &ask::Question::Replicas).await {
                 Ok(ask::Reply::Replicas(replicas)) => Some(replicas),
                 _ => None,

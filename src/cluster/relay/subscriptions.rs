@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::bus::Class;
 use crate::cluster::node::{ClusterNode, services};
-use crate::level::Level;
 use crate::limits::PUBSUB_QUESTIONS_IN_FLIGHT_MAX;
 use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription, Unannounced};
 use crate::runtime::join_all;
@@ -37,7 +36,7 @@ impl ClusterNode {
     /// Counts the subscribers on all responding nodes. Messages would not reach an unresponsive node anyway.
     pub async fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
         let mut counts = self.factory.pubsub.subscribers(kind, selection);
-        let Some(state) = self.state().filter(|_| Level::PROGRAMS.is_in_force()) else { return counts };
+        let Some(state) = self.state() else { return counts };
         let question = (kind, selection);
         let peers = state.nodes.keys().filter(|&&peer| peer != self.number);
         let asking: Vec<_> =
@@ -64,17 +63,12 @@ impl ClusterNode {
                 None => peers.push(peer),
             }
         }
-        if peers.is_empty() || !Level::PROGRAMS.is_in_force() {
+        if peers.is_empty() {
             return (known, None);
-        }
-        if !Level::ALL_CLIENTS.is_in_force()
-            && let Some(count) = pubsub.remote_counts.get(channel, Instant::now())
-        {
-            return (count, None);
         }
         let (node, channel) = (Arc::clone(self), channel.to_vec());
         let counting = async move {
-            let question = (Subscription::ShardChannel, Selection::Named(vec![channel.clone()]));
+            let question = (Subscription::ShardChannel, Selection::Named(vec![channel]));
             let mut asking = Vec::new();
             for &peer in &peers {
                 let counts = node.call::<_, SubscriberCounts>(peer, services::COUNT_SUBSCRIBERS, &question);
@@ -86,9 +80,7 @@ impl ClusterNode {
             let (counts, queues) = (Vec::from_iter(counts), node.factory.pubsub.peers());
             counts.iter().filter_map(|(peer, _)| queues.get(peer)).for_each(|peer| peer.queue.await_confirmation());
             let late = node.confirm_messages(|id| counts.iter().any(|&(peer, _)| peer == id)).await;
-            let count: usize = counts.iter().filter(|(peer, _)| !late.contains(peer)).map(|(_, count)| count).sum();
-            node.factory.pubsub.remote_counts.note(channel, count, Instant::now());
-            count
+            counts.iter().filter(|(peer, _)| !late.contains(peer)).map(|(_, count)| count).sum::<usize>()
         };
         (known, Some(counting))
     }
@@ -101,8 +93,7 @@ impl ClusterNode {
     /// Waits until the other nodes count this node's subscribers, and send it the messages of its new subscriptions.
     pub async fn announce_subscriptions(&self, change: Unannounced) {
         let revoking = (change == Unannounced::ShardChannels).then(|| self.revoke_outdated_slot_leases());
-        let counting = Level::ALL_CLIENTS.is_in_force().then(|| self.flush_queues());
-        tokio::join!(OptionFuture::from(revoking), OptionFuture::from(counting));
+        tokio::join!(OptionFuture::from(revoking), self.flush_queues());
     }
 
     async fn revoke_outdated_slot_leases(&self) {

@@ -1,7 +1,7 @@
-//! The part of a report that requires feature level 5: memory, disk space, rejected writes, links and slots.
+//! The part of a report about memory, disk space, rejected writes, links and slots.
 //!
-//! It is the last field of a report. Older builds ignore any bytes after the fields that they know, and their own
-//! reports end before it.
+//! It is the last field of a report. A node of 0.8.0 that has not caught up with the cluster's feature level omits it,
+//! or its last fields, so the decoder accepts an early end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::stats::machine;
 use crate::stats::problems::Problem;
 use crate::types::{ShardId, Slot};
 
-/// A node's resources and diagnostics. The default means unknown, and its encoding is empty.
+/// A node's resources and diagnostics. The default means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Health {
     pub(in crate::cluster) memory: Option<Memory>,
@@ -33,15 +33,15 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) network: Findings,
     /// The slots of the shards that the node leads.
     pub(in crate::cluster) slots: VecMap<ShardId, Slots>,
-    /// The bugs planted with `DEBUG PLANT`. This and the following fields are encoded only from level 6 on.
+    /// The bugs planted with `DEBUG PLANT`.
     pub(in crate::cluster) planted_bugs: String,
-    /// `total_error_replies`, from level 6 on.
+    /// `total_error_replies`.
     pub(in crate::cluster) error_replies: Option<u64>,
     /// The value for `hash-tag-prefixes` that the node's traffic suggests.
     pub(in crate::cluster) common_prefixes: String,
-    /// The recent requests of the node's clients, from level 7 on.
+    /// The recent requests of the node's clients.
     pub(in crate::cluster) requests: Option<Requests>,
-    /// The problems that the node has detected, from level 7 on.
+    /// The problems that the node has detected.
     pub(in crate::cluster) problems: Vec<Problem>,
 }
 
@@ -201,15 +201,9 @@ impl ReplicaHealth {
 
 impl Encode for Health {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        if *self == Self::default() {
-            return Ok(());
-        }
         (&self.memory, &self.disk, &self.replicas, &self.reserved, &self.network, &self.slots).encode(encoder)?;
-        if self.planted_bugs.is_empty() && self.error_replies.is_none() && self.requests.is_none() {
-            return Ok(());
-        }
         (&self.planted_bugs, &self.error_replies, &self.common_prefixes).encode(encoder)?;
-        self.requests.map_or(Ok(()), |requests| (requests, &self.problems).encode(encoder))
+        (self.requests.unwrap_or_default(), &self.problems).encode(encoder)
     }
 }
 
@@ -222,11 +216,11 @@ impl<Context> Decode<Context> for Health {
         let (disk, replicas, reserved, network, slots) = Decode::decode(decoder)?;
         let (planted_bugs, error_replies, common_prefixes) = match Decode::decode(decoder) {
             Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
-            of_level_6 => of_level_6?,
+            fields => fields?,
         };
         let (requests, problems) = match Decode::decode(decoder) {
             Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
-            of_level_7 => of_level_7.map(|(requests, problems)| (Some(requests), problems))?,
+            fields => fields.map(|(requests, problems)| (Some(requests), problems))?,
         };
         Ok(Self {
             memory,
