@@ -1,13 +1,14 @@
-//! A connection's pending command batches, and the order of their replies.
+//! A connection's pending requests, and the order of their replies.
 //!
-//! Each shard with pending requests gets one `CommandBatch`, a *part*. When all batches have completed, their replies
-//! are put into request order. If all replies come from one batch, no order is recorded and they are sent as they are.
+//! The requests gather in one `CommandBatch`, in the order sent. Those for the same place form a *part*. If there is
+//! only one part, that batch is submitted as it is. Otherwise the [`Schedule`] decides who divides it: either each
+//! shard gets a batch of its part, and the replies are interleaved again, or the driver gets all the requests.
 //!
-//! The [`Schedule`] makes the commands take effect in the order sent. If the client has waived that order, a read on a
-//! shard without a batch is executed at once, and its reply is held until the earlier replies are ready.
+//! The schedule makes the commands take effect in the order sent. If the client has waived that order, a read on a
+//! shard without a part is executed at once, and its reply is held until the earlier replies are ready.
 //!
-//! Consecutive requests for the transaction driver form a batch too, which is never pending together with a shard's
-//! batch. The driver also gets the requests that shards hand back, once all shards have replied.
+//! Consecutive requests for the transaction driver form a part too, which is never pending together with a shard's
+//! part. The driver also gets the requests that shards hand back, once all shards have replied.
 
 mod handed_back;
 mod messages;
@@ -22,18 +23,19 @@ use smallvec::SmallVec;
 pub use super::plan::Routed;
 use super::plan::{Barrier, Pipeline, Place, Schedule, schedule};
 use crate::cluster::node::ClusterNode;
-use crate::cluster::node::merge::{Part, error_of_write, merge};
+use crate::cluster::node::merge::{Merge, error_of_write, merge};
 use crate::cluster::node::router::{Args, Router, Split};
-use crate::command::{CommandSpec, Handler};
+use crate::command::CommandSpec;
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
 use crate::server::dispatch::blocking::pipelines::Pushes;
-use crate::shard::{ExecuteOptions, Mailbox};
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Replies};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy};
+use handed_back::answered;
 use messages::{Message, with_receivers};
-use part::{ShardBatch, State, submit};
+use part::{Part, submit};
 pub use publisher::LastPublisher;
 
 pub struct How<'a> {
@@ -52,33 +54,42 @@ pub struct How<'a> {
     pub counters: &'a Counters,
 }
 
+impl How<'_> {
+    /// Moves the execution time of a finished batch to the client's mailbox, unless another batch was slower.
+    fn note_slowest(&self, mailbox: &Mailbox) {
+        self.mailbox.note_work(Duration::from_nanos(self.mailbox.take_work_ns().max(mailbox.take_work_ns())));
+    }
+}
+
 enum Item {
-    /// The part with this index.
-    ShardBatch(usize),
+    /// The next of `requests`, which belongs to the part with this index.
+    Request(usize),
+    /// Like `Request`, for the share of a split command that goes to the shard at `position`.
+    Share { part: usize, position: u16 },
+    /// The merged replies to the preceding shares. `routes` has the shard position of each key.
+    Merged { how: Merge, routes: Box<[u16]> },
     /// This many bytes from `held`.
     Held(usize),
     /// The next of `messages`.
     Message,
-    /// Several parts, whose replies are merged.
-    Merged { how: crate::cluster::node::merge::Merge, keys: usize },
 }
 
 #[derive(Default)]
 pub struct PendingBatches {
-    parts: SmallVec<[ShardBatch; 1]>,
-    /// Number of parts in use. The others are kept to reuse their buffers.
-    active: usize,
+    /// The requests for all places, in the order sent.
+    requests: CommandBatch,
+    /// In the order of their first requests.
+    parts: SmallVec<[Part; 1]>,
+    /// The batch of each part while several are executed. Otherwise they are empty, and kept to reuse their buffers.
+    batches: Vec<CommandBatch>,
     /// The source of each reply, in request order. Empty as long as all replies come from one part.
     order: Vec<Item>,
-    /// The part index for each key of the split commands, concatenated in request order.
-    routes: Vec<u16>,
     held: ReplyBuffer,
     messages: Vec<Message>,
-    has_unsent_messages: bool,
+    /// The size of the messages that wait for the batches, if any do.
+    unsent_bytes: Option<usize>,
     /// Size limit for the replies of one batch; 0 for no limit.
     replies_max_bytes: usize,
-    heavy: usize,
-    bytes: usize,
     commands: usize,
     /// Bytes by which the commands may grow the data, beyond their own size.
     growth_bytes: u64,
@@ -102,24 +113,24 @@ impl PendingBatches {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.active == 0 && self.order.is_empty()
+        self.requests.is_empty() && self.order.is_empty()
     }
 
     /// Returns whether any command waits for a shard or the driver. If not, only replies are pending.
     #[inline]
     pub fn has_commands(&self) -> bool {
-        self.active > 0
+        !self.requests.is_empty()
     }
 
     #[inline]
     pub fn are_read_only(&self) -> bool {
-        self.parts[..self.active].iter().all(|part| part.batch.is_read_only())
+        self.requests.is_read_only()
     }
 
     /// Returns whether the first reply is the reply to an EXEC.
     #[inline]
     pub fn begin_with_transaction(&self) -> bool {
-        self.parts.first().is_some_and(|part| part.batch.begins_with_transaction())
+        self.requests.begins_with_transaction()
     }
 
     /// Returns whether the driver has executed a long pipeline since the last call.
@@ -136,7 +147,7 @@ impl PendingBatches {
     /// Returns the number of pending reads and [heavy](crate::shard::is_heavy) writes.
     #[inline]
     pub fn heavy(&self) -> usize {
-        self.heavy
+        self.requests.heavy()
     }
 
     /// Records that a command may grow the data by `bytes` beyond its own size. Returns the running total.
@@ -147,7 +158,7 @@ impl PendingBatches {
 
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.requests.bytes() + self.unsent_bytes.unwrap_or(0)
     }
 
     #[inline]
@@ -161,10 +172,10 @@ impl PendingBatches {
         self.find(Place::Shard(position)).is_some()
     }
 
-    /// Returns the destination of the last request, if that request is in exactly one batch.
+    /// Returns the destination of the last request, if that request is in exactly one part.
     pub(super) fn last_place(&self) -> Option<Place> {
         match self.order.last() {
-            Some(&Item::ShardBatch(index)) => Some(self.parts[index].place),
+            Some(&Item::Request(index)) => Some(self.parts[index].place),
             None if !self.is_empty() => Some(self.parts[0].place),
             _ => None,
         }
@@ -172,33 +183,23 @@ impl PendingBatches {
 
     #[inline]
     pub fn push(&mut self, Routed { position, slot }: Routed, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
-        let part = self.push_for(Place::Shard(position), spec, db, args);
+        self.push_for(Place::Shard(position), spec, db, args);
         if let Some(slot) = slot {
-            part.batch.note_slot(slot);
+            self.requests.note_slot(slot);
         }
     }
 
     #[inline(always)]
-    pub(super) fn push_for(
-        &mut self,
-        place: Place,
-        spec: &'static CommandSpec,
-        db: Db,
-        args: &[&[u8]],
-    ) -> &mut ShardBatch {
+    pub(super) fn push_for(&mut self, place: Place, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) -> &mut Part {
         let index = self.begin_request(place);
-        self.add(index, spec, db, args);
+        self.add(spec, db, args);
         &mut self.parts[index]
     }
 
-    pub(super) fn push_block(
-        &mut self,
-        place: Place,
-        commands: &[(&'static CommandSpec, Db, Args<'_>)],
-    ) -> &mut ShardBatch {
+    pub(super) fn push_block(&mut self, place: Place, commands: &[(&'static CommandSpec, Db, Args<'_>)]) -> &mut Part {
         let index = self.begin_request(place);
-        self.parts[index].batch.push_transaction(commands.len());
-        commands.iter().for_each(|(spec, db, args)| self.add(index, spec, *db, args));
+        self.requests.push_transaction(commands.len());
+        commands.iter().for_each(|(spec, db, args)| self.add(spec, *db, args));
         &mut self.parts[index]
     }
 
@@ -209,13 +210,13 @@ impl PendingBatches {
             self.begin_order();
             self.open(place)
         });
-        if self.active > 1 || !self.order.is_empty() {
-            self.order.push(Item::ShardBatch(index));
+        if !self.order.is_empty() {
+            self.order.push(Item::Request(index));
         }
         index
     }
 
-    /// Makes the read policy of a shard's batch at least as strict as `policy`.
+    /// Makes the read policy of a shard's part at least as strict as `policy`.
     #[inline]
     pub fn demand(&mut self, position: usize, policy: ReadPolicy) {
         if let Some(index) = self.find(Place::Shard(position)) {
@@ -223,18 +224,15 @@ impl PendingBatches {
         }
     }
 
-    /// Adds a split command to several batches. Its partial replies are merged later.
+    /// Adds a split command as one request for each shard. Their replies are merged later.
     pub fn push_split(&mut self, split: &Split<'_>, spec: &'static CommandSpec, db: Db) {
         self.begin_order();
-        let mut parts: SmallVec<[(usize, u16); 8]> = SmallVec::new();
         for (position, args) in &split.parts {
-            let index = self.find(Place::Shard(*position)).unwrap_or_else(|| self.open(Place::Shard(*position)));
-            self.add(index, spec, db, args);
-            parts.push((*position, index as u16));
+            let part = self.find(Place::Shard(*position)).unwrap_or_else(|| self.open(Place::Shard(*position)));
+            self.add(spec, db, args);
+            self.order.push(Item::Share { part, position: *position as u16 });
         }
-        let part_of = |route: &u16| parts.iter().find(|(position, _)| *position == usize::from(*route));
-        self.routes.extend(split.routes.iter().map(|route| part_of(route).expect("every key is in a part").1));
-        self.order.push(Item::Merged { how: split.how, keys: split.routes.len() });
+        self.order.push(Item::Merged { how: split.how, routes: split.routes[..].into() });
     }
 
     /// Runs `read`, which writes one reply, and buffers that reply until the earlier replies are ready.
@@ -247,46 +245,33 @@ impl PendingBatches {
         result
     }
 
+    #[inline]
     fn begin_order(&mut self) {
-        if self.order.is_empty()
-            && let Some(part) = self.parts[..self.active].first()
-        {
-            self.order.extend((0..part.batch.len()).map(|_| Item::ShardBatch(0)));
+        if self.order.is_empty() && self.has_commands() {
+            self.order.resize_with(self.requests.len(), || Item::Request(0));
         }
     }
 
     #[inline]
     fn find(&self, place: Place) -> Option<usize> {
-        self.parts[..self.active].iter().position(|part| part.place == place)
+        self.parts.iter().position(|part| part.place == place)
     }
 
     #[inline]
-    fn add(&mut self, index: usize, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
-        let batch = &mut self.parts[index].batch;
-        let (before, heavy_before) = (batch.bytes(), batch.heavy());
-        if matches!(spec.handler, Handler::Write(_)) {
-            batch.push_write(spec, db, args);
-        } else {
-            batch.push_read(spec, db, args);
-        }
-        self.heavy += batch.heavy() - heavy_before;
-        self.bytes += batch.bytes() - before;
+    fn add(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
+        self.requests.push(spec, db, args);
         self.commands += 1;
     }
 
     fn open(&mut self, place: Place) -> usize {
-        if self.active == self.parts.len() {
-            self.parts.push(ShardBatch::default());
-        }
-        self.parts[self.active].place = place;
         if place == Place::Driver {
             self.barrier.stop_requests_except(place);
         }
-        self.active += 1;
-        self.active - 1
+        self.parts.push(Part::new(place));
+        self.parts.len() - 1
     }
 
-    /// Submits all batches and appends their replies to `out`, in request order. Afterwards the client's mailbox has
+    /// Executes all requests and appends their replies to `out`, in request order. Afterwards the client's mailbox has
     /// the execution time of the slowest batch.
     ///
     /// If there is no batch, waits for the messages of earlier scripts. With or without batches, if the pipeline was
@@ -302,21 +287,18 @@ impl PendingBatches {
             return;
         }
         if let Some(node) = how.cluster {
-            for part in &self.parts[..self.active] {
-                self.last_publisher.before_batch(node, &part.batch).await;
-            }
+            self.last_publisher.before_batch(node, &self.requests).await;
         }
+        how.mailbox.limit_replies(self.replies_max_bytes);
         if self.order.is_empty() {
-            let (part, start) = (&mut self.parts[0], out.len());
-            how.mailbox.limit_replies(self.replies_max_bytes);
-            part.state =
-                submit((&mut part.batch, &mut part.lane), how, (part.place, part.policy), how.mailbox, false).await;
-            let handed_back = if part.wait_here(how, how.mailbox, out).await {
-                if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
+            let (part, batch, start, mut lane) = (self.parts[0], &mut self.requests, out.len(), None);
+            let state = submit(how, (part, batch, &mut lane), how.mailbox, false).await;
+            let handed_back = if part.wait_here(how, state, how.mailbox, out).await {
+                if batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
             } else {
-                part.finish(how, how.mailbox).await;
-                let count = if part.is_handed_back() { part.batch.len() - part.ends.len() } else { 0 };
-                out.append(&mut part.replies);
+                let mut replies = part.finish(how, state, batch, how.mailbox).await;
+                let count = batch.len().saturating_sub(answered(&replies));
+                out.append(&mut replies.bytes);
                 count
             };
             if handed_back > 0 {
@@ -332,132 +314,132 @@ impl PendingBatches {
         }
     }
 
-    /// Executes batches whose replies have to be interleaved.
+    /// Executes the requests if the replies have several sources.
     async fn execute_several(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
-        let schedule = schedule(self, how.keeps_order);
-        match schedule {
-            Schedule::Concurrent => self.execute_parts(how, 0..self.active).await,
-            Schedule::Serial => {
-                for index in 0..self.active {
-                    self.execute_parts(how, index..index + 1).await;
-                    if self.parts[index].is_handed_back() {
-                        break;
-                    }
-                }
-            }
-            Schedule::Transaction => Box::pin(self.drive_unanswered(how)).await,
-        }
-        if schedule != Schedule::Transaction && self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
-            Box::pin(self.drive_unanswered(how)).await;
-        }
+        let mut of_parts = match schedule(self, how.keeps_order) {
+            Schedule::Transaction => SmallVec::new(),
+            schedule => self.execute_parts(how, schedule).await,
+        };
+        let unanswered = self.unanswered(&of_parts);
+        let mut of_driver =
+            if unanswered.is_empty() { Replies::default() } else { Box::pin(self.drive(how, unanswered)).await };
         if !self.messages.is_empty() {
             Box::pin(self.send_messages(how)).await;
         }
-        let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
-        let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
-        how.mailbox.note_work(Duration::from_nanos(work_ns));
         // Truncated replies cannot be interleaved. The connection will be closed.
         if self.held.is_cut() {
             out.append(&mut self.held);
-        } else if let Some(part) = self.parts[..self.active].iter_mut().find(|part| part.replies.is_cut()) {
-            out.append(&mut part.replies);
+        } else if let Some(cut) = of_parts.iter_mut().chain([&mut of_driver]).find(|it| it.bytes.is_cut()) {
+            out.append(&mut cut.bytes);
+        } else if of_parts.is_empty() && self.held.is_empty() && self.messages.is_empty() {
+            how.counters.errors.count_in(of_driver.bytes.chunks());
+            out.append(&mut of_driver.bytes);
         } else {
-            self.assemble(how, out);
+            self.assemble(how, of_parts.into_iter().chain([of_driver]), out);
         }
     }
 
-    async fn execute_parts(&mut self, how: &How<'_>, range: std::ops::Range<usize>) {
-        let parts = &mut self.parts[range.clone()];
-        for (part, index) in parts.iter_mut().zip(range.clone()) {
-            let own = || how.mailbox.sibling();
-            let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
-            mailbox.limit_replies(self.replies_max_bytes);
-            mailbox.set_tracker(how.mailbox.tracker());
-            part.state = submit((&mut part.batch, &mut part.lane), how, (part.place, part.policy), mailbox, true).await;
+    /// Executes each part at its shard, and returns the replies of each. A serial schedule ends with the first part
+    /// that is handed back.
+    async fn execute_parts(&mut self, how: &How<'_>, schedule: Schedule) -> SmallVec<[Replies; 1]> {
+        let is_split = self.parts.len() > 1;
+        let batches = if is_split {
+            self.split();
+            &mut self.batches[..]
+        } else {
+            std::slice::from_mut(&mut self.requests)
+        };
+        let (mut of_parts, mut in_flight) = (SmallVec::new(), Vec::new());
+        for (&part, batch) in self.parts.iter().zip(batches) {
+            let mailbox = if is_split { how.mailbox.sibling() } else { Arc::clone(how.mailbox) };
+            let (count, mut lane) = (batch.len(), None);
+            let state = submit(how, (part, batch, &mut lane), &mailbox, true).await;
+            if is_split && schedule == Schedule::Concurrent {
+                in_flight.push(part.replies(how, (state, lane), batch, mailbox));
+                continue;
+            }
+            let replies = part.replies(how, (state, lane), batch, mailbox).await;
+            let is_handed_back = answered(&replies) < count;
+            of_parts.push(replies);
+            if is_handed_back {
+                break;
+            }
         }
         // The parts for other nodes are sent concurrently.
-        let finishing = parts.iter_mut().zip(range).map(|(part, index)| async move {
-            let mailbox = if index == 0 { Some(how.mailbox) } else { part.mailbox.as_ref() };
-            let mailbox = Arc::clone(mailbox.expect("it was made when the batch was submitted"));
-            let mut replies = ReplyBuffer::default();
-            if part.wait_here(how, &mailbox, &mut replies).await {
-                (part.replies, part.ends) = (replies, mailbox.take_ends());
-                return;
-            }
-            if how.cluster.is_some() && part.reads_here(how) {
-                // Another part may have woken a bus connection's task, which runs next and only on this thread. Yield,
-                // so that its request is sent before the local reads occupy the thread.
-                tokio::task::yield_now().await;
-            }
-            part.finish(how, &mailbox).await;
-        });
-        futures_util::future::join_all(finishing).await;
+        let later = futures_util::future::join_all(in_flight).await;
+        of_parts.extend(later);
+        self.batches.truncate(BATCHES_KEPT_MAX);
+        self.batches.iter_mut().for_each(CommandBatch::clear);
+        of_parts
     }
 
-    fn assemble(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
+    /// Copies each request into the batch of its part.
+    fn split(&mut self) {
+        self.batches.resize_with(self.parts.len().max(self.batches.len()), CommandBatch::default);
+        for (request, part) in self.requests.requests().into_iter().zip(parts_in(&self.order)) {
+            let batch = &mut self.batches[part];
+            if request.is_transaction {
+                batch.push_transaction(request.steps.len());
+            }
+            request.steps.iter().for_each(|step| batch.push(step.spec, step.db, &step.borrowed()));
+        }
+    }
+
+    /// Interleaves the replies. `sources` has those of each executed part, and then those of the driver.
+    fn assemble(&mut self, how: &How<'_>, sources: impl Iterator<Item = Replies>, out: &mut ReplyBuffer) {
         let (protocol, errors) = (how.options.protocol, &how.counters.errors);
+        let sources: SmallVec<[_; 5]> = sources.map(|it| (it.bytes.into_vec(), it.ends)).collect();
+        let mut sources: SmallVec<[_; 5]> = sources.iter().map(|(bytes, ends)| each_reply(bytes, ends)).collect();
+        let (of_driver, of_parts) = sources.split_last_mut().expect("the driver is a source");
+        let mut next_reply = |part: usize| {
+            let reply = of_parts.get_mut(part).and_then(Iterator::next).or_else(|| of_driver.next());
+            reply.expect("the driver answers the requests that no shard has")
+        };
         let held = std::mem::take(&mut self.held).into_vec();
-        let replies: SmallVec<[Vec<u8>; 4]> =
-            self.parts[..self.active].iter_mut().map(|part| std::mem::take(&mut part.replies).into_vec()).collect();
-        let (mut held, mut routes, mut later_messages) = (&held[..], &self.routes[..], &self.messages[..]);
+        let (mut held, mut later_messages) = (&held[..], &self.messages[..]);
+        let mut shares: SmallVec<[_; 8]> = SmallVec::new();
         for (number, item) in self.order.iter().enumerate() {
             let messages;
             (messages, later_messages) =
                 later_messages.split_at(later_messages.partition_point(|it| it.item == number));
             match *item {
-                Item::ShardBatch(index) => {
-                    let reply = &replies[index][self.parts[index].next()];
+                Item::Request(part) => {
+                    let reply = next_reply(part);
                     errors.count_in([reply]);
                     if messages.is_empty() { push(out, reply) } else { push(out, &with_receivers(reply, messages)) }
                 }
-                Item::Message => out.reply(protocol).integer(messages[0].receivers as i64),
+                Item::Share { part, position } => shares.push((position, next_reply(part))),
+                Item::Merged { how, ref routes } => {
+                    if let Some(error) = error_of_write(&shares) {
+                        errors.count(&error);
+                        out.reply(protocol).error(&error);
+                    } else {
+                        let mut merged = Vec::new();
+                        merge(how, routes, &shares, protocol, &mut merged);
+                        errors.count_in([&merged[..]]);
+                        out.push(merged);
+                    }
+                    shares.clear();
+                }
                 Item::Held(bytes) => {
                     let (reply, rest) = held.split_at(bytes);
                     push(out, reply);
                     held = rest;
                 }
-                Item::Merged { how, keys } => {
-                    let (mine, rest) = routes.split_at(keys);
-                    routes = rest;
-                    let mut parts: SmallVec<[Part<'_>; 8]> = SmallVec::new();
-                    for &route in mine {
-                        if !parts.iter().any(|(part, _)| *part == route) {
-                            let range = self.parts[usize::from(route)].next();
-                            parts.push((route, &replies[usize::from(route)][range]));
-                        }
-                    }
-                    if let Some(error) = error_of_write(&parts) {
-                        errors.count(&error);
-                        out.reply(protocol).error(&error);
-                        continue;
-                    }
-                    let mut merged = Vec::new();
-                    merge(how, mine, &parts, protocol, &mut merged);
-                    errors.count_in([&merged[..]]);
-                    out.push(merged);
-                }
+                Item::Message => out.reply(protocol).integer(messages[0].receivers as i64),
             }
         }
     }
 
     fn clear(&mut self) {
-        for part in &mut self.parts[..self.active] {
-            part.batch.clear();
-            part.replies = ReplyBuffer::default();
-            part.ends.clear();
-            (part.taken, part.lane) = (0, None);
-            part.policy = ReadPolicy::Stale;
-            part.state = State::default();
-        }
-        self.parts.truncate(BATCHES_KEPT_MAX);
+        self.requests.clear();
+        self.parts.clear();
         self.held = ReplyBuffer::default();
         self.barrier = Barrier::default();
-        (self.messages, self.has_unsent_messages) = Default::default();
+        (self.messages, self.unsent_bytes) = Default::default();
         self.order.clear();
-        self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);
-        self.routes.shrink_to(REPLY_ORDER_KEPT_MAX);
-        (self.active, self.heavy, self.bytes, self.commands, self.growth_bytes) = (0, 0, 0, 0, 0);
+        (self.commands, self.growth_bytes) = (0, 0);
     }
 }
 
@@ -469,7 +451,7 @@ impl Pipeline for PendingBatches {
 
     #[inline]
     fn heavy(&self) -> usize {
-        self.heavy
+        self.requests.heavy()
     }
 
     #[inline]
@@ -478,15 +460,28 @@ impl Pipeline for PendingBatches {
     }
 
     fn may_be_handed_back(&self) -> bool {
-        self.parts[..self.active].iter().any(|part| part.batch.may_be_handed_back())
+        self.requests.may_be_handed_back()
     }
 
     fn visible_order(&self) -> Option<Vec<usize>> {
-        // There is no order to keep among stale reads, or for a split command (`routes`), which is submitted alone.
-        let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
-        let is_visible = self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale);
-        is_visible.then(|| self.parts_in_order())
+        // There is no order to keep among stale reads, or for a split command, which is submitted alone.
+        let are_stale = self.are_read_only() && self.parts.iter().all(|part| part.policy == ReadPolicy::Stale);
+        let has_split = || self.order.iter().any(|item| matches!(item, Item::Merged { .. }));
+        (self.parts.len() > 1 && !are_stale && !has_split()).then(|| parts_in(&self.order).collect())
     }
+}
+
+/// Returns the index of each request's part.
+fn parts_in(order: &[Item]) -> impl Iterator<Item = usize> {
+    order.iter().filter_map(|item| match *item {
+        Item::Request(part) | Item::Share { part, .. } => Some(part),
+        Item::Merged { .. } | Item::Held(_) | Item::Message => None,
+    })
+}
+
+fn each_reply<'a>(bytes: &'a [u8], ends: &'a [usize]) -> impl Iterator<Item = &'a [u8]> {
+    let mut start = 0;
+    ends.iter().map(move |&end| &bytes[std::mem::replace(&mut start, end)..end])
 }
 
 /// Appends a reply. A long one gets its own chunk.

@@ -1,86 +1,54 @@
 //! Passes the requests of a pipeline that no shard has executed to the driver.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use smallvec::SmallVec;
-
-use super::{How, Item, PendingBatches};
+use super::{How, PendingBatches, parts_in};
 use crate::limits::READ_CHUNK_BYTES;
 use crate::resp::ReplyBuffer;
 use crate::server::cross_shard::Job;
+use crate::server::dispatch::driven::is_whole;
 use crate::shard::{ExecuteOptions, Replies, Request};
 use crate::types::ReadPolicy;
+
+/// Returns how many requests of a batch must not go to the driver. That is all of them if the replies are truncated.
+#[inline]
+pub(super) fn answered(replies: &Replies) -> usize {
+    if is_whole(&replies.bytes, &replies.ends) { replies.ends.len() } else { usize::MAX }
+}
 
 impl PendingBatches {
     /// Executes the last `count` requests of the only part, and appends their replies to `out`.
     pub(super) async fn drive_last(&mut self, how: &How<'_>, count: usize, out: &mut ReplyBuffer) {
-        let mut requests = self.parts[0].batch.requests();
+        let mut requests = self.requests.requests();
         requests.drain(..requests.len().saturating_sub(count));
         // The requests are executed even if the replies were truncated and the connection will be closed.
         let mut replies = self.drive(how, requests).await;
         out.append(&mut replies.bytes);
     }
 
-    /// Executes the requests that have no reply yet, in pipeline order.
-    pub(super) async fn drive_unanswered(&mut self, how: &How<'_>) {
-        let mut of_parts: Vec<_> = Vec::with_capacity(self.active);
-        for part in &self.parts[..self.active] {
-            let requests = if part.is_handed_back() { part.batch.requests() } else { Vec::new() };
-            of_parts.push(requests.into_iter().enumerate());
+    /// Returns the requests that have no reply, in the order sent. `of_parts` omits the parts that were not submitted.
+    pub(super) fn unanswered(&self, of_parts: &[Replies]) -> Vec<Request> {
+        if of_parts.iter().map(answered).fold(0, usize::saturating_add) == self.requests.len() {
+            return Vec::new();
         }
-        let (mut requests, mut origins) = (Vec::new(), Vec::new());
-        for index in self.parts_in_order() {
-            if let Some((number, request)) = of_parts[index].next()
-                && number >= self.parts[index].ends.len()
-            {
-                requests.push(request);
-                origins.push(index);
+        let (mut to_skip, mut requests) = (Vec::from_iter(of_parts.iter().map(answered)), Vec::new());
+        for (request, part) in self.requests.requests().into_iter().zip(parts_in(&self.order)) {
+            match to_skip.get_mut(part) {
+                None | Some(0) => requests.push(request),
+                Some(count) => *count -= 1,
             }
         }
-        let Replies { bytes, ends, .. } = self.drive(how, requests).await;
-        if bytes.is_cut() {
-            self.parts[0].replies = bytes;
-            return;
-        }
-        let (bytes, mut start) = (bytes.into_vec(), 0);
-        for (index, end) in origins.into_iter().zip(ends) {
-            let part = &mut self.parts[index];
-            super::push(&mut part.replies, &bytes[std::mem::replace(&mut start, end)..end]);
-            part.ends.push(part.replies.len());
-        }
+        requests
     }
 
-    /// Returns the part index of each request, in pipeline order. A split command has a request in several parts.
-    pub(super) fn parts_in_order(&self) -> Vec<usize> {
-        let (mut all, mut routes) = (Vec::with_capacity(self.order.len()), &self.routes[..]);
-        for item in &self.order {
-            match *item {
-                Item::ShardBatch(index) => all.push(index),
-                Item::Held(_) | Item::Message => {}
-                Item::Merged { keys, .. } => {
-                    let (mine, rest) = routes.split_at(keys);
-                    routes = rest;
-                    let mut parts: SmallVec<[u16; 16]> = SmallVec::from_slice(mine);
-                    parts.sort_unstable();
-                    parts.dedup();
-                    all.extend(parts.into_iter().map(usize::from));
-                }
-            }
-        }
-        all
-    }
-
-    async fn drive(&mut self, how: &How<'_>, requests: Vec<Request>) -> Replies {
-        self.were_many_driven |= requests.len() > 1 && self.bytes >= READ_CHUNK_BYTES / 4;
-        let policy =
-            self.parts[..self.active].iter().map(|part| part.policy).fold(ReadPolicy::Lease, ReadPolicy::stricter);
+    pub(super) async fn drive(&mut self, how: &How<'_>, requests: Vec<Request>) -> Replies {
+        self.were_many_driven |= requests.len() > 1 && self.bytes() >= READ_CHUNK_BYTES / 4;
+        let policy = self.parts.iter().map(|part| part.policy).fold(ReadPolicy::Lease, ReadPolicy::stricter);
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
-        mailbox.limit_replies(self.replies_max_bytes);
         let (watches, is_redirected) = (Vec::new(), how.is_redirected);
         let job = Job { requests, watches, mailbox: Arc::clone(&mailbox), options, is_redirected, caller: None };
         let replies = how.server.transact(job).await;
-        how.mailbox.note_work(Duration::from_nanos(how.mailbox.take_work_ns().max(mailbox.take_work_ns())));
+        how.note_slowest(&mailbox);
         replies
     }
 }

@@ -35,8 +35,8 @@ impl PendingBatches {
     pub(in crate::server::dispatch) fn push_message(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
         self.begin_order();
         self.order.push(Item::Message);
-        (self.bytes, self.commands) = (self.bytes + args[1].len() + args[2].len(), self.commands + 1);
-        self.has_unsent_messages = true;
+        self.commands += 1;
+        *self.unsent_bytes.get_or_insert(0) += args[1].len() + args[2].len();
         self.note_message(spec, args[1], Source::Connection(args[2].to_vec()));
     }
 
@@ -83,12 +83,12 @@ impl PendingBatches {
     /// Returns whether messages wait for the batches. A script or block that publishes would overtake them.
     #[inline]
     pub(in crate::server::dispatch) fn has_unsent_messages(&self) -> bool {
-        self.has_unsent_messages
+        self.unsent_bytes.is_some()
     }
 
     /// Publishes the messages that are outside blocks, and counts the receivers of every message.
     pub(super) async fn send_messages(&mut self, how: &How<'_>) {
-        if self.has_unsent_messages {
+        if self.has_unsent_messages() {
             match how.cluster {
                 Some(node) => self.last_publisher.before_publish(node).await,
                 None => self.last_publisher = LastPublisher::Client,

@@ -9,94 +9,82 @@ use crate::cluster::node::router::Target;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::ReplyBuffer;
-use crate::server::dispatch::driven::is_whole;
 use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
 use crate::shard::{
-    CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission, needs_memory_check, wait_done,
-    wait_done_or_give_up,
+    CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Replies, Submission, needs_memory_check,
+    wait_done, wait_done_or_give_up,
 };
 use crate::types::ReadPolicy;
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) enum State {
     /// Queued at the local replica.
     Submitted,
     /// Not submitted: the batch must go to another node, or take the slow path in `finish`.
-    #[default]
     Elsewhere,
     /// Rejected, with the error to return for each command.
     Refused(&'static str),
 }
 
-pub(in crate::server::dispatch) struct ShardBatch {
+/// The destination of some pending requests, and what they require of it.
+#[derive(Clone, Copy)]
+pub(in crate::server::dispatch) struct Part {
     pub(super) place: Place,
-    pub(super) batch: CommandBatch,
     /// The strictest read policy that its commands have demanded.
     pub(super) policy: ReadPolicy,
-    /// The mailbox for the replies. The first part uses the client's own.
-    pub(super) mailbox: Option<Arc<Mailbox>>,
-    pub(super) state: State,
-    /// Identifies the submitted batch, so that its outcome can be looked up if a failover loses the replies.
-    pub(super) lane: Option<Lane>,
-    pub(super) replies: ReplyBuffer,
-    /// The end offset of each reply.
-    pub(super) ends: Vec<usize>,
-    pub(super) taken: usize,
+    has_message: bool,
 }
 
-impl Default for ShardBatch {
-    fn default() -> Self {
-        Self {
-            place: Place::Driver,
-            batch: CommandBatch::default(),
-            policy: ReadPolicy::Stale,
-            mailbox: None,
-            state: State::default(),
-            lane: None,
-            replies: ReplyBuffer::default(),
-            ends: Vec::new(),
-            taken: 0,
-        }
+impl Part {
+    pub(super) fn new(place: Place) -> Self {
+        Self { place, policy: ReadPolicy::Stale, has_message: false }
     }
-}
 
-impl ShardBatch {
     #[inline]
     pub(in crate::server::dispatch) fn demand(&mut self, policy: ReadPolicy) {
         self.policy = self.policy.stricter(policy);
     }
 
-    /// Calls `CommandBatch::be_part`. Used for a pipelined block that includes PUBLISH or SPUBLISH.
+    /// Records that a block includes PUBLISH or SPUBLISH; see `CommandBatch::be_part`.
     pub(in crate::server::dispatch) fn be_part(&mut self) {
-        self.batch.be_part();
+        self.has_message = true;
     }
 
-    /// Returns the range of the next reply in `replies`.
-    pub(super) fn next(&mut self) -> std::ops::Range<usize> {
-        let start = if self.taken == 0 { 0 } else { self.ends[self.taken - 1] };
-        self.taken += 1;
-        start..self.ends[self.taken - 1]
-    }
-
-    /// Returns whether the part's last requests have no reply because they were not executed. Also true for a part that
-    /// was never submitted, so that the driver gets all its requests.
-    #[inline]
-    pub(super) fn is_handed_back(&self) -> bool {
-        self.ends.len() < self.batch.len() && is_whole(&self.replies, &self.ends)
+    /// Waits for the replies to a batch that was submitted with `want_ends`, and then frees its lane.
+    pub(super) async fn replies(
+        self,
+        how: &How<'_>,
+        (state, _lane): (State, Option<Lane>),
+        batch: &mut CommandBatch,
+        mailbox: Arc<Mailbox>,
+    ) -> Replies {
+        let mut replies = Replies::default();
+        if self.wait_here(how, state, &mailbox, &mut replies.bytes).await {
+            replies.ends = mailbox.take_ends();
+        } else {
+            if how.cluster.is_some() && self.reads_here(how, batch) {
+                // Another part may have woken a bus connection's task, which runs next and only on this thread. Yield,
+                // so that its request is sent before the local reads occupy the thread.
+                tokio::task::yield_now().await;
+            }
+            replies = self.finish(how, state, batch, &mailbox).await;
+        }
+        how.note_slowest(&mailbox);
+        replies
     }
 
     /// Returns whether [`finish`](Self::finish) will execute reads on this thread, which may be slow.
-    pub(super) fn reads_here(&self, how: &How<'_>) -> bool {
+    fn reads_here(self, how: &How<'_>, batch: &CommandBatch) -> bool {
         let replica = if self.policy == ReadPolicy::Lease { Target::serving } else { Target::local };
-        self.batch.is_read_only() && matches!(self.place, Place::Shard(at) if replica(how.router.target(at)).is_some())
+        batch.is_read_only() && matches!(self.place, Place::Shard(at) if replica(how.router.target(at)).is_some())
     }
 
     /// Waits for the local replica's replies, and returns whether that replica executed the batch.
     #[inline]
-    pub(super) async fn wait_here(&self, how: &How<'_>, mailbox: &Mailbox, out: &mut ReplyBuffer) -> bool {
-        let (State::Submitted, Place::Shard(position)) = (self.state, self.place) else { return false };
+    pub(super) async fn wait_here(self, how: &How<'_>, state: State, mailbox: &Mailbox, out: &mut ReplyBuffer) -> bool {
+        let (State::Submitted, Place::Shard(position)) = (state, self.place) else { return false };
         let outcome = match how.cluster.and(how.router.target(position).local()) {
             Some(shard) => wait_done_or_give_up(shard, mailbox, out).await,
             None => wait_done(mailbox, out).await,
@@ -105,40 +93,37 @@ impl ShardBatch {
     }
 
     /// Obtains the replies of a batch that the local replica did not execute: forwards or retries the batch, or answers
-    /// each command with an error. Does nothing for the transaction driver's batch, which runs later.
-    pub(super) async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
-        let Place::Shard(position) = self.place else { return };
-        let refusal = match (self.state, how.cluster) {
+    /// each command with an error. Returns no replies for the transaction driver's part, which runs later.
+    pub(super) async fn finish(
+        self,
+        how: &How<'_>,
+        state: State,
+        batch: &mut CommandBatch,
+        mailbox: &Arc<Mailbox>,
+    ) -> Replies {
+        let Place::Shard(position) = self.place else { return Replies::default() };
+        let refusal = match (state, how.cluster) {
             (State::Refused(text), _) => text,
             // This happens only if a shard stops during the conversion to a cluster.
-            _ if self.batch.is_spent() => CANNOT_SERVE_TEXT,
+            _ if batch.is_spent() => CANNOT_SERVE_TEXT,
             (State::Submitted | State::Elsewhere, Some(cluster)) => {
                 let target = how.router.target(position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
                 // A batch that was rejected because its slots have moved is rerouted directly, not logged again.
-                let bounced_by =
-                    target.local().filter(|_| matches!(self.state, State::Submitted) && !mailbox.is_lost());
-                let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
+                let bounced_by = target.local().filter(|_| matches!(state, State::Submitted) && !mailbox.is_lost());
+                return match bounced_by.and_then(|shard| shard.moved(batch)) {
                     Some(moved) => {
-                        Box::pin(forwarding::reroute(cluster, &moved, &self.batch, mailbox, options, how.may_transact))
-                            .await
+                        Box::pin(forwarding::reroute(cluster, &moved, batch, mailbox, options, how.may_transact)).await
                     }
-                    None => {
-                        forwarding::execute(cluster, target, &mut self.batch, mailbox, options, how.may_transact).await
-                    }
+                    None => forwarding::execute(cluster, target, batch, mailbox, options, how.may_transact).await,
                 };
-                (self.replies, self.ends) = (delivered.bytes, delivered.ends);
-                return;
             }
             (State::Submitted | State::Elsewhere, None) => match how.router.target(position).local() {
                 // The batch may have hit a transaction's lock, for which `Shard::execute` waits.
                 Some(shard) => {
                     let options = ExecuteOptions { policy: ReadPolicy::Lease, ..how.options };
-                    match Box::pin(shard.execute(&mut self.batch, mailbox, options)).await {
-                        Executed::Done(replies) => {
-                            (self.replies, self.ends) = (replies.bytes, replies.ends);
-                            return;
-                        }
+                    match Box::pin(shard.execute(batch, mailbox, options)).await {
+                        Executed::Done(replies) => return replies,
                         Executed::Refused(text) => text,
                         Executed::NotLeader(_) | Executed::Moved(_) | Executed::Lost(_) => CANNOT_SERVE_TEXT,
                     }
@@ -146,26 +131,28 @@ impl ShardBatch {
                 None => CANNOT_SERVE_TEXT,
             },
         };
-        for _ in 0..self.batch.len() {
-            self.replies.reply(how.options.protocol).error(refusal);
-            self.ends.push(self.replies.len());
-        }
+        Replies::error(refusal, batch.len(), how.options.protocol)
     }
 }
 
 /// Submits a batch to the shard's local replica, if that is the leader and the batch can go straight into its log.
+///
+/// `lane` identifies the submitted batch, so that its outcome can be looked up if a failover loses the replies. The
+/// caller must keep it until the replies have arrived.
 pub(super) async fn submit(
-    (batch, lane): (&mut CommandBatch, &mut Option<Lane>),
     how: &How<'_>,
-    (place, policy): (Place, ReadPolicy),
+    (part, batch, lane): (Part, &mut CommandBatch, &mut Option<Lane>),
     mailbox: &Arc<Mailbox>,
     want_ends: bool,
 ) -> State {
-    let Place::Shard(position) = place else { return State::Elsewhere };
+    let Place::Shard(position) = part.place else { return State::Elsewhere };
+    if part.has_message {
+        batch.be_part();
+    }
     let Some(shard) = how.router.target(position).serving() else { return State::Elsewhere };
     // A read-only batch would produce an empty log entry.
     if batch.is_read_only()
-        || (policy == ReadPolicy::ReadIndex && batch.only_polls())
+        || (part.policy == ReadPolicy::ReadIndex && batch.only_polls())
         || shard.executes_alone(batch)
         || shard.turns_away(batch)
         || shard.search.is_behind()
