@@ -10,7 +10,6 @@ use super::indexed::Indexed;
 use super::maintenance::{is_out_of_memory, start_if_due};
 use super::view::{Demand, Exact, Mode};
 use crate::codec::{Decode, Encode};
-use crate::level::Level;
 use crate::search::{Budget, Index, Part, Portion, Request, Result, Scale, SearchError, Source, Statistics, Summary};
 use crate::shard::Shard;
 use crate::shard::locks::SLOTS_LOCKED;
@@ -45,9 +44,9 @@ pub(crate) enum Task {
     /// Lists up to `KEYS_PER_ANSWER` keys.
     Keys,
     Summary,
-    /// Like `RunAtLevel` at level 8. Only release 0.8.0 sends this, until it has read its metadata.
+    /// Like `RunAtLevel`. Only release 0.8.0 sends this, until it has read its metadata.
     RunPortion(Vec<Vec<u8>>, Scale, Portion),
-    /// Runs a command at the feature level at which its request began, and returns a portion of the result.
+    /// Runs a command, and returns a portion of its result. Only release 0.8.0 reads the request's feature level.
     RunAtLevel(Vec<Vec<u8>>, Scale, Portion, u8),
 }
 
@@ -226,7 +225,6 @@ impl Task {
         source: &dyn Source,
         budget: &Budget,
     ) -> Result<Output> {
-        let level = if let Task::RunAtLevel(.., level) = self { Level(*level) } else { Level::LAST_RELEASE };
         let parse = |command: &[Vec<u8>]| {
             Request::parse(&index.definition.as_of(version), &Vec::from_iter(command.iter().map(Vec::as_slice)))
         };
