@@ -211,6 +211,12 @@ impl GroupInner {
         self.next - self.cache.len() as u64
     }
 
+    fn debug_assert_bounds(&self) {
+        debug_assert!(self.first <= self.cache_first(), "the cache has an entry from before the log's start");
+        debug_assert!(self.cache_first() <= self.written, "an entry is neither cached nor written");
+        debug_assert!(self.written.max(self.queued) <= self.next, "a truncated entry counts as queued or written");
+    }
+
     /// Returns the ID of the last entry, or of the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         if self.is_empty() { self.purged } else { self.last }
@@ -299,7 +305,8 @@ impl GroupInner {
     /// The entries are split into parts of about one index stride. `part` is called with the offset of each part, and
     /// the writer must later call [`GroupInner::place_next`] once for each.
     pub(super) fn queue_entries(&mut self, mut put: impl FnMut(&Entry) -> u64, mut part: impl FnMut(u64)) {
-        let skip = self.queued.saturating_sub(self.cache_first()) as usize;
+        assert!(self.cache_first() <= self.queued, "an entry left the cache before it was queued");
+        let skip = (self.queued - self.cache_first()) as usize;
         let mut begun = None;
         for cached in self.cache.range(skip.min(self.cache.len())..) {
             let index = cached.entry.log_id.index;
@@ -333,11 +340,13 @@ impl GroupInner {
     fn place(&mut self, index: u64, next: u64, at: Position, bytes_before: u64) {
         let due = self.point_forced || self.points.back().is_none_or(|last| point_is_due(last, at));
         if next > self.first && due {
+            debug_assert!(self.points.back().is_none_or(|last| last.index < index), "index points must ascend");
             self.points.push_back(Point { index, at, bytes_before });
             self.point_forced = false;
         }
         self.written = self.written.max(next.min(self.next));
         self.shrink_cache();
+        self.debug_assert_bounds();
     }
 
     /// Reallocates the small payloads in a range of cache positions. Returns whether more positions follow.
@@ -391,6 +400,7 @@ impl GroupInner {
         self.last = last;
         self.unplaced.iter_mut().for_each(|entries| entries.cut(next));
         self.point_forced = true;
+        self.debug_assert_bounds();
         was_queued
     }
 
@@ -424,6 +434,7 @@ impl GroupInner {
         self.first = self.first.max(first).min(self.next);
         self.queued = self.queued.max(self.first);
         self.written = self.written.max(self.first);
+        self.debug_assert_bounds();
     }
 
     pub(super) fn oldest_segment(&self) -> Option<u64> {

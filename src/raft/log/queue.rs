@@ -100,12 +100,12 @@ impl Batch {
 
     /// Empties the batch, keeping a bounded capacity for reuse.
     pub(super) fn clear(&mut self) {
+        debug_assert!(self.waiters.is_empty(), "every waiter must get a result");
         self.bytes.clear();
         self.bytes.shrink_to(LOG_BUFFER_KEEP_BYTES);
         self.payloads.clear();
         self.payload_bytes = 0;
         self.placements.clear();
-        self.waiters.clear();
         self.must_sync = false;
         self.entries = 0;
     }

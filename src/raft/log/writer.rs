@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use super::file::{LogFile, PAGE_BYTES, StallReason, write_all, write_slices};
 use super::group::GroupInner;
-use super::queue::Batch;
+use super::queue::{Batch, Waiter};
 use super::record::{self, Framer, Position};
 use super::segment::{self, HEADER_BYTES, Header};
 use super::spares::{Spare, Spares};
@@ -310,6 +310,8 @@ impl Writer {
     }
 
     fn complete_batch(&mut self, shared: &Shared) {
+        let may_be_unsynced = self.is_early && !self.batch.must_sync;
+        assert!(may_be_unsynced || self.synced == self.position(), "a batch must be synced before it is acknowledged");
         let start = self.offset - self.batch.len() as u64;
         for placement in self.batch.placements.drain(..) {
             let mut inner = placement.group.inner.lock();
@@ -320,6 +322,7 @@ impl Writer {
         }
         debug_assert!(self.offset >= HEADER_BYTES as u64 && shared.stall.load(Relaxed) == 0);
         for waiter in self.batch.waiters.drain(..) {
+            debug_assert!(self.batch.must_sync || !matches!(waiter, Waiter::Synced(_)), "a vote must force a sync");
             waiter.complete(Ok(()));
         }
         self.batch.clear();
@@ -462,6 +465,7 @@ pub(super) fn create(
     let end = (bytes.len() + record::SYNCED_BYTES + state.len()) as u64;
     record::put_synced(&mut bytes, Position { segment, offset: end });
     bytes.append(&mut state);
+    assert_eq!(bytes.len() as u64, end, "the head must end at the position that it declares as synced");
     Framer::new(&header).seal(&mut bytes[HEADER_BYTES..]);
     let (file, temporary) = match spare {
         Some(spare) => (Some(spare.file), spare.path),

@@ -51,6 +51,7 @@ impl Execution<'_, '_> {
     /// Executes a record of transaction steps.
     #[inline(never)]
     pub(super) fn lock_steps(&mut self, encoded: &[u8]) -> StorageResult<()> {
+        debug_assert!(self.undo.is_none(), "a rollback cannot undo transaction steps");
         let mut steps: Vec<Step> = crate::codec::decode_large(encoded).map_err(|error| too_new(error.to_string()))?;
         let (keys, mut call) = (Step::take_keys(&mut steps), self.calls.pop_front());
         for step in steps {

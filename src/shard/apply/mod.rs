@@ -203,6 +203,10 @@ fn execute(
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         execution.waiters = Waiters::decode(&settings.waiters)?;
+        debug_assert!(
+            offers.is_empty() || execution.waiters.as_ref().map(|waiters| waiters.count()) == Some(offers.len()),
+            "offers and waiters are matched by position"
+        );
         let result = match &mut proposal {
             Some(proposal) => execution.run_proposal(proposal),
             None => execution.read_labels().and_then(|()| execution.replay()),
@@ -210,6 +214,8 @@ fn execute(
         execution.tally.flush(&shard.counters);
         execution.count_changes();
         result?;
+        debug_assert!(execution.undo.is_none(), "a request must be kept or undone within its entry");
+        debug_assert!(execution.calls.is_empty(), "each call must have a record of steps");
         let commit = |this: &mut Execution<'_, '_>| shard.space.engine_result(this.store.commit(index.0));
         if !execution.store.commit_uses_files() {
             return commit(&mut execution);

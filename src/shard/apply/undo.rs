@@ -194,6 +194,7 @@ impl<'p> Execution<'_, 'p> {
 
     /// Begins an undoable request. Returns whether to run it; if not, the caller calls `roll_back` immediately.
     pub(super) fn begin_undoable(&mut self, marker: &Marker) -> bool {
+        debug_assert!(self.undo.is_none(), "savepoints do not nest");
         let last_write = (marker.writes > 0).then_some(self.ordinal + marker.writes);
         let look_ups = (self.tally.hits, self.tally.misses);
         let (first_write, capture) = (Some(self.ordinal + 1), self.stage_capture());

@@ -86,6 +86,10 @@ impl<'p> Waiters<'p> {
         Ok(Some(Box::new(waiters)))
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.all.len()
+    }
+
     pub(super) fn begin_write(&mut self, ordinal: u64) {
         self.is_due = self.points.binary_search(&ordinal).is_ok();
     }

@@ -205,6 +205,7 @@ impl Line {
         }
         let mut waiter = Waiter { names, mode, stage, awaited, held_at: 0, waker: None };
         if state.waiters.is_empty() && !state.locked.conflicts_with_any(&waiter.names) {
+            debug_assert!(state.reserved.all.is_empty(), "a reservation has outlived its ticket");
             (state.lone, waiter.stage) = (Some(number), Stage::Granted);
         } else if !is_parked {
             state.reserved.add(number, &waiter);
@@ -310,7 +311,8 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut state = self.line.state.lock();
         let Some(waiter) = state.waiters.remove(&self.number) else { return };
-        if state.lone.take().is_some() {
+        if let Some(lone) = state.lone.take() {
+            debug_assert!(lone == self.number && state.waiters.is_empty(), "the lone ticket was not alone");
             return;
         }
         state.reserved.remove(self.number, &waiter);

@@ -303,7 +303,9 @@ impl Shard {
         let mut known = self.locks.known.write();
         let before = known.locks.get(id).map(|transaction| transaction.phase);
         let held_before = known.locks.names_of(id).to_vec();
+        let epoch_before = known.locks.epoch();
         let Applied { answer, taken, freed, work } = known.locks.apply_to_keys(step, keys, now, store.owned());
+        assert!(known.locks.epoch() >= epoch_before, "a lower lock epoch would admit a late Prepare");
         let (phase, time) = known.locks.get(id).map(|transaction| (transaction.phase, transaction.time)).unzip();
         if work.is_some() {
             (known.commits, known.committed_at) = (known.commits + 1, Some(clock::instant()));
@@ -321,8 +323,10 @@ impl Shard {
             known.advanced_at.insert(id, clock::instant());
         }
         self.lock_slots(store, &taken, &freed, &known.locks);
-        // A step adds to its transaction's locks, or frees them all.
-        match known.locks.names_of(id) {
+        let held = known.locks.names_of(id);
+        debug_assert!(held.is_empty() || held.starts_with(&held_before), "a step adds locks, or frees them all");
+        debug_assert!(held.iter().all(|name| !store.serves(name.slot())), "the store serves a slot with a lock");
+        match held {
             [] => self.locks.line.set_locked(&[], &held_before, store.has_locks()),
             held => self.locks.line.set_locked(&held[held_before.len()..], &[], true),
         }

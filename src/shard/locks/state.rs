@@ -290,8 +290,9 @@ impl Locks {
         names.iter().all(|name| self.holders.get(name) == Some(&id))
     }
 
-    /// Takes locks, which must not conflict with another transaction's. Returns the slots that had no lock before.
+    /// Takes locks. Returns the slots that had no lock before.
     fn take(&mut self, id: TransactionId, mut names: Vec<LockName>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
+        debug_assert!(names.iter().flat_map(|&name| self.holders_of(name)).all(|it| it == id), "locks are exclusive");
         let mut taken = Vec::new();
         // Building a map from sorted names is much faster than inserting them one by one.
         if self.holders.is_empty() && names.is_sorted_by(|one, next| one < next) {
@@ -327,6 +328,7 @@ impl Locks {
 
     fn commit(&mut self, id: TransactionId, time: UnixMs, phase: Phase) -> Option<Applied> {
         let mut transaction = self.transactions.remove(&id)?;
+        assert!(transaction.phase.is_prepared(), "only a prepared transaction can commit");
         let (freed, work) = self.unlock(&mut transaction);
         // A `Commit` in the same entry as its `Prepare` was built before the vote's time was known.
         let time = time.max(transaction.time);
@@ -342,6 +344,7 @@ impl Locks {
     /// Frees a transaction's locks. Returns the slots that have no lock now, and the transaction's work.
     fn unlock(&mut self, transaction: &mut Transaction) -> (Vec<Slot>, Work) {
         let names = self.held.remove(&transaction.id).unwrap_or_default();
+        debug_assert!(self.holds(transaction.id, &names), "a transaction frees only its own locks");
         let mut freed = mem::take(&mut transaction.slots);
         if names.len() == self.holders.len() {
             self.holders.clear();
@@ -352,6 +355,7 @@ impl Locks {
             freed.retain(|&slot| !self.is_locked(slot));
         }
         self.by_age.remove(&(transaction.since, transaction.id));
+        debug_assert_eq!(self.by_age.len(), self.held.len(), "both list the uncommitted transactions");
         self.prepared_bytes -= transaction.work.bytes();
         (freed, mem::take(&mut transaction.work))
     }
