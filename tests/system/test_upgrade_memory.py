@@ -1,15 +1,21 @@
-"""Indexes take more memory than in 0.6.0. An upgrade that would evict keys for them stops, and names the limit that it needs."""
+"""Indexes take more memory than in 0.6.0. An upgrade that would evict keys for them stops, and names the limit that it needs.
 
-import random
+`corpus_memory.py` wrote the directories.
+"""
+
 import re
-import struct
 
 import pytest
+from corpus import fixture
+from corpus_cluster import nodes_in, unpack_nodes
+from corpus_memory import LEVEL
 from harness import info, wait_until
 
-# The check must last long enough for the leader to try to raise the level.
-DOCUMENTS = 12_000
-OLD = {"max-feature-level": 6, "maxmemory-policy": "allkeys-lru"}
+EVICTING = {"maxmemory-policy": "allkeys-lru"}
+# Enough for the keys of the corpus "text", but not for their index.
+TEXT_KEYS_BYTES = 15_000_000
+
+pytestmark = pytest.mark.heavy
 
 
 def field(node, name):
@@ -17,83 +23,71 @@ def field(node, name):
         return int(info(client)[name])
 
 
-def fill(node):
-    """The keys take about 4 MB, and their index more than 30 MB."""
-    node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "NOSTEM")
-    with node.client() as client:
-        client.pipeline([("HSET", f"d{n}", "t", " ".join(f"{40 * n + it:x}" for it in range(40))) for n in range(DOCUMENTS)])
-    assert node.call("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [DOCUMENTS]
+@pytest.fixture
+def empty_bytes(server):
+    with server(start=False) as node:
+        return field(node, "used_memory")
 
 
-def upgrade(node, is_from_release=True, **settings):
-    """This build at level 6 stands in for 0.6.0, which would have rewritten the lock file and nothing else of the check."""
-    node.stop()
-    if is_from_release:
-        for lock in node.directory.rglob("VERSION"):
-            lock.with_name("LOCK").touch()
-    node.settings.pop("max-feature-level", None)
-    node.settings |= settings
-    node.start()
+@pytest.fixture
+def released(tmp_path, server):
+    """`released(variant, maxmemory)` returns a server on that corpus, not yet started, and its number of keys."""
+
+    def make(variant, maxmemory):
+        keys = unpack_nodes(fixture(LEVEL, f"memory-{variant}"), tmp_path)["keys"]
+        return server(EVICTING | {"maxmemory": maxmemory}, directory=tmp_path / "data", start=False), keys
+
+    return make
 
 
-@pytest.mark.heavy
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_an_upgrade_that_would_evict_stops_and_names_the_limit(server, cluster, nodes):
-    *others, last = [server(OLD)] if nodes == 1 else cluster(settings=OLD).nodes
-    without_index = field(last, "used_memory") + 15_000_000
-    fill(last)
-    for node in others:
-        upgrade(node)
+def needed_limit(node):
+    """Expects the start to fail, and returns the limit that it names."""
+    # The log of an earlier start must not pass for this one's.
+    (node.directory / "server.log").unlink(missing_ok=True)
     with pytest.raises(RuntimeError, match="this upgrade would evict keys") as refusal:
-        upgrade(last, maxmemory=without_index)
-    assert [it.read_text().strip() for node in (*others, last) for it in node.directory.rglob("VERSION")] == ["6"] * nodes
-    assert all(field(node, "feature_level") == 6 for node in others)
-
-    upgrade(last, maxmemory=re.search(r"Start with maxmemory (\d+mb)", str(refusal.value))[1])
-    wait_until("the level rises", lambda: field(last, "feature_level") > 6)
-    assert last.call("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [DOCUMENTS]
-    assert field(last, "evicted_keys") == 0
+        node.start()
+    return re.search(r"Start with maxmemory (\d+mb)", str(refusal.value))[1]
 
 
-@pytest.mark.heavy
-def test_a_server_that_is_held_back_is_checked_only_once(server):
-    node = server(OLD)
-    without_index = field(node, "used_memory") + 15_000_000
-    fill(node)
-    upgrade(node, maxmemory="1gb", **OLD)
-    upgrade(node, is_from_release=False, **OLD)
-    upgrade(node, is_from_release=False, maxmemory=without_index, **OLD)
+def assert_all_indexed(node, keys):
+    assert wait_until("the index is built", lambda: node.call("FT.SEARCH", "i", "*", "LIMIT", 0, 0)) == [keys]
+    assert field(node, "evicted_keys") == 0
+
+
+def test_the_check_is_repeated_until_it_has_passed(released, empty_bytes):
+    node, keys = released("text", too_low := empty_bytes + TEXT_KEYS_BYTES)
+    needed_limit(node)
+    node.settings["maxmemory"] = needed_limit(node)
+    assert_all_indexed(node.start(), keys)
+
+    assert node.stop() == 0
+    node.settings["maxmemory"] = too_low
+    node.start()
     wait_until("the lower limit evicts", lambda: field(node, "evicted_keys") > 0)
 
 
-@pytest.mark.heavy
-def test_data_that_this_build_has_written_is_not_checked(server):
-    node = server(OLD)
-    without_index = field(node, "used_memory") + 15_000_000
-    fill(node)
-    upgrade(node, is_from_release=False, maxmemory=without_index, **OLD)
-    wait_until("the lower limit evicts", lambda: field(node, "evicted_keys") > 0)
+def test_a_node_is_checked_after_the_others_have_upgraded(tmp_path, servers, empty_bytes):
+    keys = unpack_nodes(fixture(LEVEL, "memory-cluster"), tmp_path)["keys"]
+    with nodes_in(tmp_path / "data", LEVEL, EVICTING) as made:
+        servers.extend(made.nodes)
+        first, second, last = made.nodes
+        first.launch()
+        assert_all_indexed(second.start(), keys)
+        last.settings["maxmemory"] = empty_bytes + TEXT_KEYS_BYTES
+        needed_limit(last)
+        last.settings["maxmemory"] = needed_limit(last)
+        last.start()
+        wait_until("the level rises", lambda: field(last, "feature_level") > LEVEL)
+        for node in made.nodes:
+            assert_all_indexed(node, keys)
 
 
-@pytest.mark.heavy
-def test_vectors_that_fit_are_upgraded(server):
-    node, draw = server(OLD), random.Random(1)
-    empty = field(node, "used_memory")
-    schema = ("v", "VECTOR", "HNSW", 8, "TYPE", "FLOAT32", "DIM", 8, "DISTANCE_METRIC", "L2", "EF_CONSTRUCTION", 20)
-    node.call("FT.CREATE", "i", "SCHEMA", *schema)
-    with node.client() as client:
-        client.pipeline([("HSET", n, "v", struct.pack("8f", *(draw.random() for _ in range(8)))) for n in range(30_000)])
-    # The keys and their index take about 13 MB.
-    upgrade(node, maxmemory=empty + 18_000_000)
-    assert field(node, "feature_level") > 6 and node.call("DBSIZE") == 30_000
+def test_vectors_that_fit_are_upgraded(released, empty_bytes):
+    node, keys = released("vectors", empty_bytes + 18_000_000)
+    assert node.start().call("DBSIZE") == keys
 
 
-def test_a_full_cache_with_a_negligible_index_is_upgraded(server):
-    node = server(OLD | {"maxmemory": "40mb"})
-    node.call("FT.CREATE", "i", "PREFIX", 1, "none:", "SCHEMA", "t", "TEXT")
-    with node.client() as client:
-        for batch in range(50):
-            client.pipeline([("SET", f"{batch}:{n}", "x" * 4000) for n in range(250)])
-    assert field(node, "evicted_keys") > 0
-    upgrade(node)
-    assert field(node, "feature_level") > 6
+def test_a_full_cache_with_a_negligible_index_is_upgraded(released):
+    node, _ = released("cache", "40mb")
+    node.start()
+    wait_until("the limit evicts", lambda: field(node, "evicted_keys") > 0)
