@@ -536,12 +536,20 @@ class Cluster:
         node = node or next(node for node in self.nodes if node.alive)
         return json.loads(self.cli("status", "--node", node.address, "--json"))
 
+    def _polled_status(self) -> dict:
+        """Like `status`, but usually without starting a process."""
+        node = next(node for node in self.nodes if node.alive)
+        try:
+            return json.loads(node.call("CLUSTER", "STATUS", "JSON", timeout_s=5))
+        except (OSError, Disconnected, ReplyError):
+            return self.status(node)
+
     def wait_healthy(self, within_s: float = 60.0, lag: int = 0) -> dict:
         """Waits until all nodes are up, every shard has a leader, and no replica is untrusted or lacks more than `lag` entries."""
         deadline, status = time.monotonic() + within_s, None
         while time.monotonic() < deadline:
             try:
-                status = self.status()
+                status = self._polled_status()
                 up = all(node["up"] for node in status["nodes"])
                 replicas = [replica["lag"] for shard in status["shards"] for replica in shard["replicas"]]
                 led = all(shard["leader"] for shard in status["shards"])

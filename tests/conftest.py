@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 import tempfile
 import time
 from collections import defaultdict
@@ -18,6 +19,10 @@ CPU_BEFORE_S = pytest.StashKey[float]()
 SUMMARY = pytest.StashKey[list]()
 # A case belongs to the quick suite unless it has one of these marks.
 NOT_QUICK = ("heavy", "peer", "quiet", "root", "slow")
+
+# Container images often turn the bytecode cache off. Every worker and test program would then compile its modules anew.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
 
 
 def pytest_addoption(parser):

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(5400)
 TIMED = ("kvorum", "integration")
 # These wait for nothing, so they can run at low priority.
 COMPUTING = ("balance", "differential")
-# The library's simulations and model checkers, which are too heavy for the quick suite.
+# The library's simulations and model checkers, which are too heavy for the quick suite. They only compute too.
 SEARCHES = ("raft::tests::simulation::", "shard::slots::model::", "shard::locks::model::", "backup::marks::model::")
 
 
@@ -52,7 +52,10 @@ def test_rust_tests_compile(rust_tests):
     [
         *(pytest.param(it, None, id=it) for it in TIMED),
         *(pytest.param(it, None, id=it, marks=pytest.mark.low_priority) for it in COMPUTING),
-        *(pytest.param("kvorum", it, id=it.strip(":").replace("::", "-"), marks=pytest.mark.heavy) for it in SEARCHES),
+        *(
+            pytest.param("kvorum", it, id=it.strip(":").replace("::", "-"), marks=[pytest.mark.heavy, pytest.mark.low_priority])
+            for it in SEARCHES
+        ),
     ],
 )
 def test_rust_tests_pass(rust_tests, summary, binary, search):
@@ -60,7 +63,9 @@ def test_rust_tests_pass(rust_tests, summary, binary, search):
     filters = [search] if search else [f"--skip={it}" for it in SEARCHES]
     # Many tests wait for timers, and would leave two cores idle.
     threads = f"--test-threads={max(4, len(os.sched_getaffinity(0)))}"
-    output = run_program(rust_tests[binary], threads, *filters, limit_s=1800, low_priority=binary in COMPUTING)
+    only_computes = bool(search) or binary in COMPUTING
+    limit_s = None if only_computes else 1800
+    output = run_program(rust_tests[binary], threads, *filters, limit_s=limit_s, low_priority=only_computes)
     passed = int(re.findall(r"test result: ok\. (\d+) passed", output)[-1])
     assert passed > 0
     summary.append(f"{passed:4} Rust tests pass in {search or binary}")

@@ -10,9 +10,10 @@ def at_leader(cluster, client_of: dict, key: str, *request):
     """Sends a request to the node that leads the key's slot, as a client that knows Redis Cluster does."""
     node = cluster.nodes[0]
     for attempt in range(200):
-        client = client_of.setdefault(node.port, node.client())
+        if node.port not in client_of:
+            client_of[node.port] = node.client()
         try:
-            return client.call(*request)
+            return client_of[node.port].call(*request)
         except ReplyError as error:
             if not str(error).startswith("MOVED"):
                 raise
@@ -27,8 +28,9 @@ def at_leader(cluster, client_of: dict, key: str, *request):
 class Load:
     """One writer for each node, which remembers what was acknowledged and how long it waited."""
 
-    def __init__(self, cluster):
-        self.cluster, self.done = cluster, threading.Event()
+    def __init__(self, cluster, pause_s: float = 0.01):
+        """Without a pause, the writers take the CPU from the change that a test waits for."""
+        self.cluster, self.pause_s, self.done = cluster, pause_s, threading.Event()
         self.acknowledged, self.longest, self.errors = {}, 0.0, []
         self.threads = [threading.Thread(target=self._run, args=(number,)) for number in range(3)]
 
@@ -54,6 +56,7 @@ class Load:
             except AssertionError as error:
                 self.errors.append(str(error))
             value += 1
+            self.done.wait(self.pause_s)
 
     def __enter__(self):
         for thread in self.threads:

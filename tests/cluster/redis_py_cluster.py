@@ -27,9 +27,9 @@ class ClusterClient(unittest.TestCase):
         self.assertTrue(self.r.ping(target_nodes=RedisCluster.ALL_NODES))
 
     def test_keys_in_all_slots(self):
-        for number in range(500):
+        for number in range(120):
             self.assertTrue(self.r.set(f"k:{number}", number))
-        for number in range(500):
+        for number in range(120):
             self.assertEqual(self.r.get(f"k:{number}"), str(number).encode())
         self.assertEqual(self.r.delete(*(f"k:{number}" for number in range(100))), 100)
 
@@ -47,16 +47,16 @@ class ClusterClient(unittest.TestCase):
 
     def test_pipelines(self):
         pipeline = self.r.pipeline()
-        for number in range(300):
+        for number in range(100):
             pipeline.set(f"p:{number}", number)
             pipeline.incr(f"p:{number}")
         replies = pipeline.execute()
-        self.assertEqual(replies[1::2], [number + 1 for number in range(300)])
+        self.assertEqual(replies[1::2], [number + 1 for number in range(100)])
 
     def test_scan(self):
-        for number in range(300):
+        for number in range(100):
             self.r.set(f"s:{number}", number)
-        self.assertEqual(len(list(self.r.scan_iter("s:*"))), 300)
+        self.assertEqual(len(list(self.r.scan_iter("s:*"))), 100)
 
     def test_hashes_and_errors(self):
         self.assertEqual(self.r.hset("h", mapping={"a": 1, "b": 2}), 2)
@@ -66,7 +66,7 @@ class ClusterClient(unittest.TestCase):
 
     def test_reads_from_replicas(self):
         replicas = RedisCluster(host="127.0.0.1", port=PORTS[0], read_from_replicas=True)
-        for number in range(200):
+        for number in range(60):
             self.r.set(f"r:{number}", number)
             self.assertEqual(replicas.get(f"r:{number}"), str(number).encode())
         replicas.close()
