@@ -7,10 +7,10 @@ from harness import ENGINES, ROOT
 from programs import run_program
 
 # Units of Redis's suite that depend on how the engines on disk store values. `make redis-tests ENGINE=all` runs all.
-STORED_UNITS = (
-    "unit/keyspace unit/scan unit/expire unit/multi unit/sort unit/bitops unit/dump unit/type/string unit/type/incr "
-    "unit/type/hash unit/type/list unit/type/set unit/type/zset unit/type/stream unit/type/stream-cgroups"
-).split()
+STORED_UNITS = "unit/keyspace unit/scan unit/expire unit/bitops unit/dump unit/type/incr unit/type/stream-cgroups".split()
+# Both engines store the same rows, so each of the longer units runs on one of them.
+LSM_UNITS = "unit/multi unit/type/list unit/type/zset unit/type/stream".split()
+BTREE_UNITS = "unit/sort unit/type/string unit/type/hash unit/type/set".split()
 # Units that involve more of a cluster than one key's leader: commands about all keys or the server, several keys,
 # expiry, blocked clients. The others send thousands of commands to the same handlers; `make cluster-tests` runs all.
 PROXIED_UNITS = (
@@ -55,8 +55,8 @@ def each_unit(options, units):
 
 PROGRAMS = [
     *each_unit("--engine hash", elements("redis-tests/run", "UNITS")),
-    *each_unit("--engine lsm", STORED_UNITS),
-    *each_unit("--engine btree", STORED_UNITS),
+    *each_unit("--engine lsm", STORED_UNITS + LSM_UNITS),
+    *each_unit("--engine btree", STORED_UNITS + BTREE_UNITS),
     *each_unit("--cluster proxy", PROXIED_UNITS),
     *each_unit("--cluster redirect", REDIRECTED_UNITS),
     entry("redis-tests/acl"),

@@ -138,9 +138,15 @@ def in_logged_script(request):
     return ("EVAL", f"redis.call('DEL', KEYS[2]) redis.call({', '.join(repr(str(it)) for it in request)})", 2, "large", "other")
 
 
+def kinds_on_engines():
+    """The engines share the code of the commands, so CI runs each kind of collection on only one of them."""
+    for kind, engine in itertools.product(LENGTH, ("lsm", "btree")):
+        is_in_ci = kind == "string" or (engine == "lsm") == (kind == "hash")
+        yield pytest.param(kind, engine, marks=[] if is_in_ci else [pytest.mark.slow])
+
+
 @pytest.mark.heavy
-@DISK_ENGINES
-@pytest.mark.parametrize("kind", LENGTH)
+@pytest.mark.parametrize(("kind", "engine"), list(kinds_on_engines()))
 def test_every_command_fits_and_the_server_restarts(server, tmp_path, engine, kind):
     limited = Limited(server, tmp_path, engine)
     limited.fill(kind, "large")
