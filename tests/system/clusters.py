@@ -4,6 +4,7 @@ import binascii
 import itertools
 import json
 import sys
+import time
 from types import SimpleNamespace
 
 from harness import ROOT, wait_until
@@ -91,6 +92,16 @@ def wait_counted(node, channel, subcommand="NUMSUB"):
     """Waits until a node counts another's subscriber, which SUBSCRIBE awaits only briefly. A script sees that count."""
     script = f"return redis.call('PUBSUB', '{subcommand}', ARGV[1])[2]"
     wait_until(f"{node.address} counts the subscriber of {channel}", lambda: node.call("EVAL", script, 0, channel))
+
+
+def assert_counted(change, count, expected, patience_s=0.5):
+    """Right after `change()`, `count()` returns `expected`. A node waits only `patience_s` for another's subscriber counts,
+    so after a longer time the count need only follow."""
+    begun = time.monotonic()
+    change()
+    if (counted := count()) != expected:
+        assert time.monotonic() - begun >= patience_s, f"counted {counted} instead of {expected}"
+        wait_until(f"the count changes from {counted} to {expected}", lambda: count() == expected)
 
 
 def all_codes(node):

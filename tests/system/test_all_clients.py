@@ -2,8 +2,10 @@
 
 import hashlib
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
+from clusters import assert_counted
 from harness import Client, Disconnected, ReplyError, info, wait_until
 
 
@@ -22,49 +24,59 @@ def members(nodes):
         yield lambda: [stack.enter_context(Client(port)) for port in ports]
 
 
+def change_subscription(subscriber, command):
+    subscriber.send(subscriber.encode(command.split()))
+    while b"subscribe" not in subscriber.read()[0]:
+        pass
+
+
 def test_publish_counts_the_subscribers_of_all_nodes(sharded):
     script = "redis.call('DEL', unpack(KEYS)) return -- the count\n redis.call('PUBLISH', 'ne' .. 'ws', 1)"
     with sharded[0].client() as client, sharded[1].client() as one, sharded[2].client() as other:
+
+        def counts():
+            plain = client.call("PUBLISH", "news", 1)
+            of_scripts = [client.call("EVAL", script, len(keys), *keys) for keys in ("a", "abcd")]
+            return plain, of_scripts, client.pipeline([("MULTI",), ("DEL", "a"), ("PUBLISH", "news", 1), ("EXEC",)])[-1]
+
         changes = [(one, "SUBSCRIBE news", 1), (other, "PSUBSCRIBE n*", 2), (one, "UNSUBSCRIBE", 1)]
         for subscriber, command, count in changes:
-            subscriber.send(subscriber.encode(command.split()))
-            while b"subscribe" not in subscriber.read()[0]:
-                pass
-            assert client.call("PUBLISH", "news", 1) == count
-            assert [client.call("EVAL", script, len(keys), *keys) for keys in ("a", "abcd")] == [count] * 2
-            assert client.pipeline([("MULTI",), ("DEL", "a"), ("PUBLISH", "news", 1), ("EXEC",)])[-1] == [0, count]
+            assert_counted(partial(change_subscription, subscriber, command), counts, (count, [count] * 2, [0, count]))
 
 
-@pytest.mark.quiet
 def test_spublish_counts_each_change_at_once(nodes, members):
     script = "return redis.call('SPUBLISH', 'news', 1)"
     with nodes[0].client() as client, nodes[1].client() as one, nodes[2].client() as other:
+
+        def counts():
+            plain = client.pipeline([("SPUBLISH", "news", 1), ("EVAL", script, 0), ("PUBLISH", "news", 1)])
+            return plain, client.pipeline([("MULTI",), ("DEL", "a"), ("SPUBLISH", "news", 1), ("EXEC",)])[-1]
+
         changes = [(one, "SSUBSCRIBE", 1), (other, "SSUBSCRIBE", 2), (members()[-1], "SSUBSCRIBE", 3), (one, "SUNSUBSCRIBE", 2)]
         for subscriber, command, count in changes:
-            subscriber.send(subscriber.encode([command, "news"]))
-            while b"subscribe" not in subscriber.read()[0]:
-                pass
-            assert client.pipeline([("SPUBLISH", "news", 1), ("EVAL", script, 0), ("PUBLISH", "news", 1)]) == [count, count, 0]
-            assert client.pipeline([("MULTI",), ("DEL", "a"), ("SPUBLISH", "news", 1), ("EXEC",)])[-1] == [0, count]
+            assert_counted(partial(change_subscription, subscriber, f"{command} news"), counts, ([count, count, 0], [0, count]))
 
 
-@pytest.mark.quiet
 def test_a_subscriber_counts_nowhere_after_its_reset(nodes):
     with nodes[0].client() as client, nodes[1].client() as subscriber:
-        for channel in range(100):
+
+        def subscribe_and_reset(channel):
             subscriber.call("SUBSCRIBE", channel)
-            assert (subscriber.call("RESET"), client.call("PUBLISH", channel, 1)) == ("RESET", 0)
+            assert subscriber.call("RESET") == "RESET"
+
+        for channel in range(100):
+            assert_counted(partial(subscribe_and_reset, channel), partial(client.call, "PUBLISH", channel, 1), 0)
 
 
-@pytest.mark.quiet
+@pytest.mark.heavy
 def test_a_pipeline_of_subscriptions_is_announced_together(nodes):
     """A count takes about 10 bytes on the bus, and over 40 in a request of its own."""
     channels = range(20_000)
     for prefix in ("", "S"):
         with nodes[0].client() as subscriber, nodes[1].client() as publisher:
             before = int(info(publisher, "everything")["cluster_bus_bytes_in"])
-            subscriber.pipeline([(f"{prefix}SUBSCRIBE", channel) for channel in channels])
-            assert publisher.call(f"{prefix}PUBLISH", channels[-1], "last") == 1
+            subscribe = partial(subscriber.pipeline, [(f"{prefix}SUBSCRIBE", channel) for channel in channels])
+            assert_counted(subscribe, partial(publisher.call, f"{prefix}PUBLISH", channels[-1], "last"), 1)
             assert subscriber.read()[2] == b"last"
             assert int(info(publisher, "everything")["cluster_bus_bytes_in"]) - before < 30 * len(channels)
 

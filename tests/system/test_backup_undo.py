@@ -1,5 +1,7 @@
 """Undoing a flush restores the state before the last one, and no access that was revoked since."""
 
+from functools import partial
+
 import pytest
 from backups import Archive, backup_status, wait_for_full_backup
 from harness import ReplyError, wait_until
@@ -36,18 +38,29 @@ def start(request, archive, shape):
     return nodes
 
 
-@pytest.mark.quiet  # A flush waits only 200 ms for its mark.
+def flush_and_undo(archive, node, name):
+    """Returns False if the flush got no mark. It waits only 200 ms for one, which a busy machine may miss."""
+    with node.client() as client:
+        replies = client.pipeline([("MSET", "a", name, "b", name), *FLUSHES[name]])
+    assert not any(isinstance(reply, ReplyError) for reply in replies) and node.call("DBSIZE") == 0, replies
+    try:
+        archive.restore(node, "--before-flush")
+    except AssertionError as failure:
+        if "no mark right before the last flush" in str(failure):
+            return False
+        raise
+    return True
+
+
+@pytest.mark.heavy
 @pytest.mark.parametrize("shape", [1, 4, "cluster"])
 def test_the_flush_that_ran_last_is_undone(request, archive, shape):
     nodes = start(request, archive, shape)
     nodes[0].call("FUNCTION", "LOAD", LIBRARY)
     nodes[0].call("FLUSHALL")
-    for number, (name, flush) in enumerate(FLUSHES.items()):
+    for number, name in enumerate(FLUSHES):
         node = nodes[number % len(nodes)]
-        with node.client() as client:
-            replies = client.pipeline([("MSET", "a", name, "b", name), *flush])
-        assert not any(isinstance(reply, ReplyError) for reply in replies) and node.call("DBSIZE") == 0, replies
-        archive.restore(node, "--before-flush")
+        wait_until(f"a flush gets its mark: {name}", partial(flush_and_undo, archive, node, name))
         assert node.call("MGET", "a", "b", "queued") == [name.encode(), name.encode(), None]
 
 

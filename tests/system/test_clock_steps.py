@@ -178,13 +178,17 @@ def test_a_cluster_agrees_on_the_step(cluster, step_ms):
         node.call("DEBUG", "CLOCK", "OFFSET", step_ms)
 
     def have_one_step():
-        steps = {tuple((node.directory / "clock").read_text().split()[2:]) for node in made.nodes}
-        return len(steps) == 1 and steps != {()}
+        """Halfway between two rounded steps, the choice is final only once the expiry clocks have made up the rest."""
+        states = [(node.directory / "clock").read_text().split()[1:] for node in made.nodes]
+        if any(len(state) < 2 for state in states) or len({step for _, step in states}) > 1:
+            return False
+        boot_ms = wall_ms(step_ms) - time.clock_gettime(time.CLOCK_BOOTTIME) * 1000
+        return all(abs(int(offset_us) / 1000 + int(step) - boot_ms) < 300 for offset_us, step in states)
 
-    wait_until("all nodes have the same step", have_one_step)
+    wait_until("all nodes have the same step and time", have_one_step)
     names = set_deadlines(made.nodes[1].client(), at_ms := deadline_ms(step_ms))
     made.check_replicas()
-    assert b"the clock of" not in made.nodes[0].call("CLUSTER", "STATUS")
+    wait_until("the status names no clock", lambda: b"the clock of" not in made.nodes[0].call("CLUSTER", "STATUS"))
     # The restart ends the simulated step, so this node has to take the time from the others.
     leader = leader_first(made)[0]
     leader.kill()

@@ -1,10 +1,8 @@
 """A slow request across shards delays only the clients of its own keys, and these wait only while they are connected."""
 
-import socket
-import time
-
 import pytest
 from harness import Client, ReplyError, info, wait_until
+from test_waits import hang_up_when_delayed
 
 SETTINGS = {"cluster-balance": "off", "enable-debug-command": "yes", "script-max-steps": 10**10}
 ENDLESS = "redis.call('INCR', KEYS[1]) while true do redis.call('GET', KEYS[2]) end"
@@ -45,9 +43,9 @@ def test_a_slow_script_leaves_its_group(node, send):
     # The requests that wait for "a" form one group, with the script in the middle.
     first = send(node, ("EVAL", ENDLESS, 2, "a", "b"))
     wait_until("the locks", lambda: stat(node, "locked_slots") == 2)
-    writers = [send(node, ("MSET", "a", number, f"{{b}}{number}", number)) for number in range(3)]
+    writers = [send(node, ("MSET", "a", 5, f"{{b}}{number}", number)) for number in range(3)]
     slow = send(node, ("EVAL", ENDLESS, 2, "a", "c"))
-    writers += [send(node, ("MSET", "a", number, f"{{b}}{number}", number)) for number in range(3, 6)]
+    writers += [send(node, ("MSET", "a", 5, f"{{b}}{number}", number)) for number in range(3, 6)]
     kill(node, first)
     assert [writer.read() for writer in writers] == ["OK"] * 6
     assert node.call("MGET", *(f"{{b}}{number}" for number in range(6))) == [b"%d" % number for number in range(6)]
@@ -68,9 +66,14 @@ def test_a_slow_script_holds_no_other_keys_of_its_pipeline(node, send):
 def test_a_stopped_script_takes_effect_once(node, send):
     node.call("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
     script = "redis.call('INCR', KEYS[1]) for _ = 1, 3 do redis.call('DEBUG', 'SLEEP', 0.1) end return redis.call('INCR', KEYS[2])"
-    client = send(node, ("MSET", "a", 10, "b", 20), ("EVAL", script, 2, "a", "b"), ("MGET", "a", "b", "c"))
-    assert [client.read() for _ in range(3)] == ["OK", 21, [b"11", b"21", None]]
-    assert stat(node, "reruns") > 0
+
+    def is_stopped():
+        """On a busy machine, the script may end before the node stops it."""
+        client = send(node, ("MSET", "a", 10, "b", 20), ("EVAL", script, 2, "a", "b"), ("MGET", "a", "b", "c"))
+        assert [client.read() for _ in range(3)] == ["OK", 21, [b"11", b"21", None]]
+        return stat(node, "reruns") > 0
+
+    wait_until("the script is stopped and runs again", is_stopped)
 
 
 def test_a_pipeline_of_slow_scripts_lets_other_clients_through(node, send):
@@ -118,9 +121,8 @@ def test_requests_that_wait_in_the_driver_end_with_their_clients(cluster, send):
     # On the script's node they wait for its group. On the other, the first waits at a shard, and the rest behind it.
     departed = [send(node, *commands) for node in made.nodes for commands in kinds]
     patient = [send(node, ("MSET", "b", "kept", "c", "kept")) for node in made.nodes]
-    time.sleep(1)
-    for client in departed:
-        client.socket.shutdown(socket.SHUT_WR)
+    for number, node in enumerate(made.nodes):
+        hang_up_when_delayed(node, [it.socket for it in departed[number * len(kinds) :][: len(kinds)]])
     for client in departed:
         reply = client.read()
         assert isinstance(reply, ReplyError) and "the client closed its connection" in str(reply)

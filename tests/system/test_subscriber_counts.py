@@ -1,13 +1,13 @@
 """A node has the other nodes' subscriber counts before it serves, and their transfer disconnects no subscriber."""
 
 import pytest
+from clusters import assert_counted
 from harness import wait_until
 from traffic import Traffic
 
 pytestmark = pytest.mark.heavy
 
 
-@pytest.mark.quiet  # A starting node skips a peer that is silent for two seconds.
 def test_a_restarted_node_counts_subscribers_at_once(cluster):
     steady, restarted, third = cluster().nodes
     with steady.client() as channel, third.client() as pattern:
@@ -15,7 +15,8 @@ def test_a_restarted_node_counts_subscribers_at_once(cluster):
         pattern.call("PSUBSCRIBE", "n*")
         for end in (restarted.stop, restarted.kill, restarted.stop):
             end()
-            assert restarted.start().call("PUBLISH", "news", "m") == 2
+            # A starting node skips a peer that is silent for two seconds, and PUBLISH one that lags for a second.
+            assert_counted(restarted.start, lambda: restarted.call("PUBLISH", "news", "m"), 2, patience_s=1)
 
 
 @pytest.mark.quiet  # A starting node skips a peer that is silent for two seconds.

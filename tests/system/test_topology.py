@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 
 import peers
 import pytest
-from clusters import identity, keys_by_leader
+from clusters import assert_counted, identity, keys_by_leader
 from harness import HOST, Client, ReplyError, free_port, leader_ports, wait_until
 from programs import program_of_level
 from upgrading import make_old, start_upgraded, stop_all
@@ -88,8 +88,7 @@ def test_both_kinds_of_port(cluster):
         at(owner, "FUNCTION", "LOAD", library + " ")
     assert [at(port, "FUNCTION", "DELETE", "lib") for port in ports] == ["OK"] * 3
     with third.client() as listener:
-        listener.call("SSUBSCRIBE", "news")
-        assert [node.call("SPUBLISH", "news", "x") for node in made.nodes] == [1] * 3
+        assert_counted(lambda: listener.call("SSUBSCRIBE", "news"), lambda: [it.call("SPUBLISH", "news", "x") for it in made.nodes], [1] * 3)
         assert first.call("SPUBLISH", "other", "x") == 0
         assert sum(at(port, "PUBSUB", "SHARDNUMSUB", "news")[1] for port in ports) == 1
 

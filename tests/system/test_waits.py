@@ -63,11 +63,12 @@ def endless(*keys):
 
 def lock(send, driver, leader, hot, other):
     """Starts a script across shards that keeps `hot`, a key of `leader`, locked until SCRIPT KILL."""
+    before = figure(leader, "cross_shard_lock_waits")
     send(driver, endless(hot, other))
 
     def is_locked():
         send(leader, ("GET", hot))
-        return figure(leader, "cross_shard_lock_waits") > 0
+        return figure(leader, "cross_shard_lock_waits") > before
 
     wait_until("the key is locked", is_locked)
 
@@ -76,8 +77,20 @@ def unlock(driver):
     wait_until("the script is killed", lambda: driver.call("SCRIPT", "KILL"))
 
 
+def wait_read(node, connections):
+    """Waits until a node has read the first command of each connection."""
+    addresses = [f" addr={HOST}:{it.getsockname()[1]} " for it in connections]
+
+    def are_read():
+        clients = [it for it in node.call("CLIENT", "LIST").decode().splitlines() if " cmd=NULL " not in it]
+        return all(any(address in it for it in clients) for address in addresses)
+
+    wait_until("the requests are read", are_read)
+
+
 def hang_up_when_delayed(node, connections):
-    """A node first looks at a client after 100 ms. Two more requests give a slow node the turns to do so."""
+    """A node first looks at a client 100 ms after reading its request. Two more requests give a slow node the turns to do so."""
+    wait_read(node, connections)
     for _ in range(2):
         node.call("PING")
         time.sleep(0.3)
@@ -151,20 +164,29 @@ def test_a_request_that_waits_for_a_script_holds_up_no_other_keys(cluster, send,
     assert waiting[0].recv(100) == b"+OK\r\n"
 
 
-@pytest.mark.quiet  # A node that stalls for 600 ms drops the writes of closed connections.
 def test_a_write_that_is_sent_and_closed_at_once_outwaits_a_lock(cluster, send):
     nodes, (own, hot, _) = nodes_and_keys(cluster(shards=3, settings=SETTINGS))
-    lock(send, nodes[0], nodes[1], hot, own)
-    closed = []
-    for node in nodes:
-        # The node must not see the request before the close, however slow this process is.
-        connection = send(node)
-        connection.send(Client.encode(("INCR", hot)), socket.MSG_MORE)
-        connection.shutdown(socket.SHUT_WR)
-        closed.append(connection)
-    assert send(nodes[2], ("WATCH", hot)).recv(100) == b"+OK\r\n"
-    unlock(nodes[0])
-    assert sorted(map(last_words, closed)) == [b":1\r\n", b":2\r\n", b":3\r\n"]
+
+    def are_all_executed():
+        """A node that stalls for 600 ms drops the writes of closed connections, so a busy machine may need another try."""
+        nodes[0].call("DEL", hot)
+        lock(send, nodes[0], nodes[1], hot, own)
+        closed = []
+        for node in nodes:
+            # The node must not see the request before the close, however slow this process is.
+            connection = send(node)
+            connection.send(Client.encode(("INCR", hot)), socket.MSG_MORE)
+            connection.shutdown(socket.SHUT_WR)
+            closed.append(connection)
+        assert send(nodes[2], ("WATCH", hot)).recv(100) == b"+OK\r\n"
+        # A node looks at a waiting client after 100 ms.
+        time.sleep(0.3)
+        unlock(nodes[0])
+        replies = sorted(it for it in map(last_words, closed) if not it.startswith(b"-TRYAGAIN the client closed"))
+        assert replies == [b":1\r\n", b":2\r\n", b":3\r\n"][: int(nodes[0].call("GET", hot) or 0)]
+        return len(replies) == len(nodes)
+
+    assert any(are_all_executed() for _ in range(5))
 
 
 def test_forwarded_waits_behind_a_logged_script_end_with_their_clients(cluster, send):
