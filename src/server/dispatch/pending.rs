@@ -376,13 +376,7 @@ impl PendingBatches {
     /// Copies each request into the batch of its part.
     fn split(&mut self) {
         self.batches.resize_with(self.parts.len().max(self.batches.len()), CommandBatch::default);
-        for (request, part) in self.requests.requests().into_iter().zip(parts_in(&self.order)) {
-            let batch = &mut self.batches[part];
-            if request.is_transaction {
-                batch.push_transaction(request.steps.len());
-            }
-            request.steps.iter().for_each(|step| batch.push(step.spec, step.db, &step.borrowed()));
-        }
+        self.requests.distribute(parts_in(&self.order), &mut self.batches);
     }
 
     /// Interleaves the replies. `sources` has those of each executed part, and then those of the driver.

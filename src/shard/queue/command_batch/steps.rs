@@ -70,6 +70,33 @@ impl CommandBatch {
         requests
     }
 
+    /// Appends each request to one of `batches`. `targets` yields that batch's index for each request.
+    pub(crate) fn distribute(&self, mut targets: impl Iterator<Item = usize>, batches: &mut [Self]) {
+        let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
+        let (mut args, mut target, mut left_in_block) = (Vec::new(), 0, 0u32);
+        for (index, op) in self.ops.iter().enumerate() {
+            match left_in_block {
+                0 => target = targets.next().expect("every request has a target"),
+                _ => left_in_block -= 1,
+            }
+            let batch = &mut batches[target];
+            let (spec, records) = match *op {
+                Op::Transaction { commands } => {
+                    batch.push_transaction(commands as usize);
+                    left_in_block = commands;
+                    continue;
+                }
+                Op::Write { spec } => (spec, &mut log),
+                Op::Read { spec, .. } => (spec, &mut local),
+            };
+            let Ok(Some(Record::Command { db })) = records.next(&mut args) else { break };
+            batch.push(spec, db, &args);
+            if let Some(&slot) = self.slots.get(index) {
+                batch.note_slot(slot);
+            }
+        }
+    }
+
     /// Returns a batch of the requests that follow the last one that writes.
     pub(crate) fn trailing_reads(&self) -> Self {
         let mut reads = Self { scope: self.scope.clone(), ..Self::default() };
