@@ -24,9 +24,7 @@ pub fn is_limited() -> bool {
 
 /// Estimates how much can still be allocated.
 pub fn free_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = statm.split(' ').next().and_then(|pages| pages.parse().ok()).unwrap_or(0);
-    let unmapped_bytes = LIMIT_BYTES.load(Relaxed).saturating_sub(pages * rustix::param::page_size() as u64);
+    let unmapped_bytes = LIMIT_BYTES.load(Relaxed).saturating_sub(super::usage::memory_bytes(|pages| pages.size));
     // Count only a quarter of the retained space, which is fragmented and divided among the allocator's arenas.
     unmapped_bytes.saturating_add(RETAINED_BYTES.load(Relaxed) / 4)
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::cpu::CpuTimes;
+use super::usage;
 use crate::clock;
 use crate::limits::{HOT_KEY_MAX_BYTES, HOT_KEYS_TRACKED_MAX};
 use crate::ordered::ColdSort;
@@ -58,7 +58,7 @@ impl HotKeys {
             all: Cost::default(),
             selected: Cost::default(),
             sampled: Cost::default(),
-            started_cpu_ms: CpuTimes::of_process_ms(),
+            started_cpu_ms: usage::cpu_ms(),
             stopped: None,
             rankings: Default::default(),
             rng: Rng::new(clock::entropy()),
@@ -82,7 +82,7 @@ impl HotKeys {
     /// Returns the duration of the tracking, and the process's user and system time during it.
     pub fn elapsed_ms(&self) -> (i64, [u64; 2]) {
         self.stopped.unwrap_or_else(|| {
-            let cpu_ms = CpuTimes::of_process_ms();
+            let cpu_ms = usage::cpu_ms();
             let duration_ms = (clock::now().0 - self.started_ms).clamp(0, self.options.duration_ms);
             (duration_ms, std::array::from_fn(|mode| cpu_ms[mode].saturating_sub(self.started_cpu_ms[mode])))
         })

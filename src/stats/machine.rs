@@ -27,9 +27,7 @@ pub fn available() -> Option<u64> {
 
 /// Returns the bytes that this process could still allocate. File-backed pages are reclaimable and count as free.
 pub(crate) fn free_for_process() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = |field| statm.split(' ').nth(field).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-    let anonymous_bytes = pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64;
+    let anonymous_bytes = super::usage::memory_bytes(|pages| pages.resident.saturating_sub(pages.shared));
     allowed_total().saturating_sub(anonymous_bytes).min(available().unwrap_or(u64::MAX))
 }
 

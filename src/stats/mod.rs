@@ -23,7 +23,6 @@ pub mod budget;
 pub mod command_log;
 pub mod common_prefixes;
 pub mod counters;
-pub mod cpu;
 pub mod cross_shard;
 pub mod crossing;
 pub mod errors;
@@ -42,6 +41,7 @@ pub mod scrub;
 pub mod slowlog;
 pub mod striped;
 pub mod traffic;
+pub mod usage;
 pub mod waits;
 
 pub use counters::{Counters, ShardStats};

@@ -2,14 +2,7 @@
 
 /// Formats a size in binary units, such as `1.5 KiB`.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = count as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{count} B") } else { format!("{value:.1} {}", UNITS[unit]) }
+    bytesize::ByteSize(count).to_string()
 }
 
 /// Formats a duration as `m:ss` or `h:mm:ss`.

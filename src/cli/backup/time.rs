@@ -1,6 +1,6 @@
 //! Parses human-readable times. A time without a zone is rejected, because a guess could be hours off.
 
-use chrono::NaiveDate;
+use chrono::NaiveDateTime;
 
 use crate::types::UnixMs;
 
@@ -10,12 +10,6 @@ const NO_ZONE: &str = "the time has no zone; add UTC, or an offset such as +01:0
 const FUTURE: &str = "the time is in the future; check its zone, and that a number after '@' is in seconds";
 /// A time this far in the future is still accepted, because the clock of the backup's source may be ahead.
 const CLOCK_MARGIN_MS: i64 = 300_000;
-const UNITS: [(&[&str], i64); 4] = [
-    (&["s", "sec", "secs", "second", "seconds"], 1000),
-    (&["m", "min", "mins", "minute", "minutes"], 60_000),
-    (&["h", "hour", "hours"], 3_600_000),
-    (&["d", "day", "days"], 86_400_000),
-];
 
 /// Parses a date and time with a zone, a time relative to `now`, or `@` followed by Unix seconds.
 ///
@@ -31,10 +25,12 @@ fn instant(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
         return milliseconds(seconds).map(UnixMs).ok_or(FORMS);
     }
     if let Some(span) = text.strip_suffix("ago") {
-        return span_ms(span).and_then(|ms| now.0.checked_sub(ms)).map(UnixMs).ok_or(FORMS);
+        let span_ms = humantime::parse_duration(span).ok().and_then(|span| i64::try_from(span.as_millis()).ok());
+        return span_ms.and_then(|ms| now.0.checked_sub(ms)).map(UnixMs).ok_or(FORMS);
     }
     let (date, rest) = text.split_once(['t', ' ']).ok_or(FORMS)?;
-    let (clock, zone) = split_number(rest.trim_start(), ":.");
+    let rest = rest.trim_start();
+    let (clock, zone) = rest.split_at(rest.find(|it| !matches!(it, '0'..='9' | ':' | '.')).unwrap_or(rest.len()));
     let local_ms = local_ms(date, clock).ok_or(FORMS)?;
     match zone.trim() {
         "" => Err(NO_ZONE),
@@ -42,11 +38,6 @@ fn instant(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
             .map(|offset| UnixMs(local_ms - offset))
             .ok_or("the zone must be UTC, Z, or an offset such as +01:00"),
     }
-}
-
-/// Splits `text` after its leading digits and separators.
-fn split_number<'t>(text: &'t str, separators: &str) -> (&'t str, &'t str) {
-    text.split_at(text.find(|it: char| !it.is_ascii_digit() && !separators.contains(it)).unwrap_or(text.len()))
 }
 
 fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
@@ -60,30 +51,10 @@ fn milliseconds(seconds: &str) -> Option<i64> {
     number::<i64>(whole)?.checked_mul(1000)?.checked_add(number(&format!("{fraction:0<3.3}"))?)
 }
 
-/// Parses a duration such as `1h 30m`.
-fn span_ms(text: &str) -> Option<i64> {
-    let (mut rest, mut sum) = (text.trim(), None);
-    while !rest.is_empty() {
-        let (count, tail) = split_number(rest, "");
-        let tail = tail.trim_start();
-        let (unit, tail) = tail.split_at(tail.find(|it: char| !it.is_ascii_alphabetic()).unwrap_or(tail.len()));
-        let (_, unit_ms) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
-        sum = Some(number::<i64>(count)?.checked_mul(*unit_ms)?.checked_add(sum.unwrap_or(0))?);
-        rest = tail.trim_start();
-    }
-    sum
-}
-
 fn local_ms(date: &str, clock: &str) -> Option<i64> {
-    let [year, month, day] = date.split('-').collect::<Vec<_>>()[..] else { return None };
-    let (hour, minute, ms) = match clock.split(':').collect::<Vec<_>>()[..] {
-        [hour, minute] => (hour, minute, 0),
-        [hour, minute, seconds] => (hour, minute, milliseconds(seconds).filter(|&ms| ms < 60_000)?),
-        _ => return None,
-    };
-    let year = number(year).filter(|year| (1970..=9999).contains(year))?;
-    let date = NaiveDate::from_ymd_opt(year, number(month)?, number(day)?)?;
-    Some(date.and_hms_opt(number(hour)?, number(minute)?, 0)?.and_utc().timestamp_millis() + ms)
+    let format = if clock.matches(':').count() == 1 { "%F %R" } else { "%F %T%.f" };
+    let time = NaiveDateTime::parse_from_str(&format!("{date} {clock}"), format).ok()?;
+    Some(time.and_utc().timestamp_millis()).filter(|ms| *ms >= 0)
 }
 
 fn offset_ms(zone: &str) -> Option<i64> {

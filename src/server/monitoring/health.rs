@@ -15,8 +15,8 @@ use crate::raft::Role;
 use crate::server::Server;
 use crate::server::version::KVORUM_VERSION;
 use crate::shard::Shard;
-use crate::stats::cpu::CpuTimes;
 use crate::stats::problems::{Code, Problems};
+use crate::stats::usage;
 
 /// How long the list of problems is cached for scrapes.
 const PROBLEMS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ impl Source for Health {
         );
         page.single("ready", "1 if /readyz returns 200, otherwise 0.", u8::from(self.why_not_ready().is_none()));
         page.single("memory_resident_bytes", "Resident set size of the process, in bytes.", memory::resident_set());
-        let seconds = CpuTimes::of_process_ms().map(|ms| ms as f64 / 1e3);
+        let seconds = usage::cpu_ms().map(|ms| ms as f64 / 1e3);
         page.labelled(
             "cpu_seconds_total",
             "CPU time used by the process, in seconds.",

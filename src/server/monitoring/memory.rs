@@ -9,11 +9,7 @@ use crate::types::compaction;
 
 /// Returns the resident set size of the process in bytes.
 pub fn resident_set() -> u64 {
-    let pages = std::fs::read_to_string("/proc/self/statm")
-        .ok()
-        .and_then(|statm| statm.split_whitespace().nth(1)?.parse::<u64>().ok())
-        .unwrap_or_default();
-    pages * rustix::param::page_size() as u64
+    crate::stats::usage::memory_bytes(|pages| pages.resident)
 }
 
 /// Releases the allocator's free pages to the operating system (`MEMORY PURGE`).

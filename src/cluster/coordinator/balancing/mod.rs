@@ -30,7 +30,7 @@ use crate::ordered::{ColdSort, VecMap};
 use crate::runtime::join_all;
 use crate::settings::{Setting, Settings};
 use crate::shard::Shard;
-use crate::stats::cpu::CpuTimes;
+use crate::stats::usage;
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
 /// How often a node checks whether it is the coordinator.
@@ -97,7 +97,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 fn report(node: &ClusterNode) -> LoadReport {
     let mut report = LoadReport {
         samples: node.factory.counters.load.turn(),
-        cpu_ms: CpuTimes::of_process_ms().iter().sum(),
+        cpu_ms: usage::cpu_ms().iter().sum(),
         free_bytes: node.factory.counters.budget.free_bytes(),
         ..LoadReport::default()
     };

@@ -10,7 +10,6 @@ use crate::server::commands::memory_report::{MemoryReport, human};
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
-use crate::stats::cpu::CpuTimes;
 
 /// Redis's LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
@@ -177,18 +176,19 @@ pub(super) fn memory(out: &mut Writer, server: &Server) {
 }
 
 pub(super) fn cpu(out: &mut Writer, _server: &Server) {
-    let process = CpuTimes::read("/proc/self/stat").unwrap_or_default();
-    let main = CpuTimes::read(&format!("/proc/self/task/{}/stat", std::process::id())).unwrap_or_default();
+    let process = procfs::process::Process::myself().ok();
+    let main = process.as_ref().and_then(|it| it.task_main_thread().ok()?.stat().ok());
+    let (main, all) = (main.as_ref(), process.and_then(|it| it.stat().ok()));
     out.title("CPU");
     for (name, ticks) in [
-        ("used_cpu_sys", process.system),
-        ("used_cpu_user", process.user),
-        ("used_cpu_sys_children", process.children_system),
-        ("used_cpu_user_children", process.children_user),
-        ("used_cpu_sys_main_thread", main.system),
-        ("used_cpu_user_main_thread", main.user),
+        ("used_cpu_sys", all.as_ref().map(|it| it.stime)),
+        ("used_cpu_user", all.as_ref().map(|it| it.utime)),
+        ("used_cpu_sys_children", all.as_ref().map(|it| it.cstime.unsigned_abs())),
+        ("used_cpu_user_children", all.as_ref().map(|it| it.cutime.unsigned_abs())),
+        ("used_cpu_sys_main_thread", main.map(|it| it.stime)),
+        ("used_cpu_user_main_thread", main.map(|it| it.utime)),
     ] {
-        let seconds = ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
+        let seconds = ticks.unwrap_or(0) as f64 / procfs::ticks_per_second() as f64;
         out.field(name, format_args!("{seconds:.6}"));
     }
 }
