@@ -188,13 +188,6 @@ pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
 pub const SLOT_LEASE: Duration = Duration::from_secs(2);
 /// Maximum nodes that one PUBSUB command queries concurrently.
 pub const PUBSUB_QUESTIONS_IN_FLIGHT_MAX: usize = 64;
-/// Below feature level 6, how long SPUBLISH caches a channel's subscriber count from other nodes.
-pub const REMOTE_COUNT_LIFETIME: Duration = Duration::from_millis(100);
-/// Maximum channels with a cached subscriber count. Above it, the cache is cleared.
-pub const REMOTE_COUNTS_MAX: usize = 4096;
-/// Maximum length of a channel name whose subscriber count is cached. For a longer name, every SPUBLISH queries the
-/// other nodes.
-pub const REMOTE_COUNT_CHANNEL_MAX_BYTES: usize = 1024;
 /// Maximum memory of the keys that a node tracks for client-side caching. Above it, random keys are invalidated.
 pub const TRACKED_KEYS_MAX_BYTES: usize = 128 * 1024 * 1024;
 /// How long a shard's leader may be silent before a node invalidates its clients' caches.

@@ -272,10 +272,10 @@ fn options_of_level_3_are_refused_before_it() {
         "XTRIM s MAXLEN 0 DELREF",
         "GEOSEARCHSTORE d g BYPOLYGON 3 0 0 1 0 0 1",
     ] {
-        for level in [Level::VALUE_CONDITIONS, Level::MEMBERSHIP] {
+        for level in [Level::VALUE_CONDITIONS, Level::PROGRAMS] {
             client.level = level;
             let reply = client.request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-            assert_eq!(reply.starts_with(b"-ERR"), level < Level::MEMBERSHIP, "{line}");
+            assert_eq!(reply.starts_with(b"-ERR"), level < Level::PROGRAMS, "{line}");
         }
     }
 }

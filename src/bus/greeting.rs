@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! 1, 2  opening       magic 8 bytes "kvorumNB" | level in force u8 | newest level u8 | class u8 | nonce 32 bytes
-//!                     | if the newest level is at least 6: XXH3 of `hash-tag-prefixes` u64
+//!                     | XXH3 of `hash-tag-prefixes` u64
 //! 3, 4  introduction  proofs u8 | for each: 32 bytes | cluster u128, 0: none | node u64
 //! ```
 //!
@@ -14,6 +14,10 @@
 //! **Levels.** Each side states its range of feature levels (`crate::level`), from the level in force to the newest
 //! that it supports. The handshake fails if the ranges do not overlap. No level may change this format, except
 //! by appending fields to a payload, which older builds ignore.
+//!
+//! A node of the last release can also work below its own level, beside still older nodes, and would relay entries to
+//! them that they cannot execute. So until this node knows that its cluster has reached that level, the peer's range
+//! must *start* there. Afterwards a lower start only means that the peer has not read its metadata yet.
 //!
 //! **Proofs.** A proof is an HMAC-SHA-256, keyed with a cluster secret, over: the sender's role, the TLS channel
 //! binding, both openings, the third frame (in the fourth frame only), and the fields that follow the proofs. So it is
@@ -38,7 +42,9 @@ use super::Class;
 use super::frame::{Header, Kind, OutFrame};
 use super::outbox::write_frames;
 use super::secret::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Secrets, nonce};
-use super::stream::FrameReader;
+use super::socket::Socket;
+use super::stream::{BusStream, FrameReader};
+use super::tls::Tls;
 use crate::certificates::Failure;
 use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
@@ -49,6 +55,9 @@ use crate::types::tag_prefixes::TagPrefixes;
 const MAGIC: &[u8; 8] = b"kvorumNB";
 /// The maximum payload size of a handshake frame.
 pub(super) const GREETING_MAX_BYTES: usize = 1024;
+/// What to do about a node below the last release's level.
+pub const UPGRADE_ADVICE: &str = "only a cluster that has finished its upgrade to 0.8.0 can be upgraded node by node; \
+    finish that first, or stop all nodes and start all with the new version";
 /// The TLS channel binding: bytes known only to the two ends of a session. Zeros without TLS.
 pub(super) type Binding = [u8; 32];
 
@@ -58,6 +67,8 @@ pub(super) struct Own<'a> {
     pub(super) node: NodeId,
     pub(super) secrets: &'a Secrets,
     pub(super) binding: Binding,
+    /// The node does not know yet that its cluster has reached the last release's level.
+    pub(super) may_be_outdated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,11 +123,8 @@ impl Opening {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = [&MAGIC[..], &[self.levels.start().0, self.levels.end().0, self.class], &self.nonce].concat();
-        if *self.levels.end() >= Level::TAG_PREFIXES {
-            bytes.extend(self.tag_prefixes.to_le_bytes());
-        }
-        bytes
+        let fixed = [self.levels.start().0, self.levels.end().0, self.class];
+        [&MAGIC[..], &fixed, &self.nonce, &self.tag_prefixes.to_le_bytes()].concat()
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -126,12 +134,19 @@ impl Opening {
         }
         let levels = Level(reader.u8()?)..=Level(reader.u8()?);
         let (class, nonce) = (reader.u8()?, reader.array::<NONCE_BYTES>()?);
-        let tag_prefixes = if *levels.end() >= Level::TAG_PREFIXES { reader.u64()? } else { XxHash3_64::oneshot(b"") };
+        // The oldest builds end here, and `check_fits` rejects them.
+        let tag_prefixes = if *levels.end() < Level::LAST_RELEASE { 0 } else { reader.u64()? };
         Ok(Self { levels, class, nonce, tag_prefixes })
     }
 
     /// Rejects a peer that maps keys to different slots, or has no feature level in common with this node.
-    fn check_fits(&self, theirs: &Self) -> Result<(), GreetingError> {
+    fn check_fits(&self, theirs: &Self, own: &Own<'_>) -> Result<(), GreetingError> {
+        let level = *if own.may_be_outdated { theirs.levels.start() } else { theirs.levels.end() };
+        if level < Level::LAST_RELEASE {
+            return refused(format!(
+                "incompatible versions: one node works at feature level {level}: {UPGRADE_ADVICE}"
+            ));
+        }
         if self.tag_prefixes != theirs.tag_prefixes {
             return refused("the nodes have different values of hash-tag-prefixes: set the same on all nodes");
         }
@@ -246,7 +261,7 @@ where
     send(writer, Kind::Hello, ours.encode()).await?;
     let payload = within_step(receive(reader, Side::Dialled)).await?;
     let opening = Opening::decode(&payload)?;
-    ours.check_fits(&opening)?;
+    ours.check_fits(&opening, own)?;
     said.add(&payload);
 
     let prove = |proven: &[u8]| own.secrets.prove(&said.with(Side::Dialled, proven));
@@ -258,6 +273,18 @@ where
     check_secret(own.secrets, &said.with(Side::WasDialled, theirs.proven), &theirs.proofs)?;
     let is_member = check_cluster(own, theirs.cluster, theirs.node)?;
     Ok(Peer { node: theirs.node, class, is_member, newest_level: *opening.levels.end() })
+}
+
+/// Returns the feature level in force on the node at `address`, or `None` if no node answers there. Exchanges only the
+/// openings, so the answer is not authenticated by the secret.
+pub async fn level_in_force_at(address: &str, tls: Option<&Tls>) -> Option<Level> {
+    let socket = within_step(Socket::connect(address)).await.ok()?;
+    let (reader, mut writer) = tokio::io::split(within_step(BusStream::dialled(socket, tls)).await.ok()?);
+    // Every build answers an opening whose range includes its own.
+    let ours = Opening { levels: Level::FIRST..=Level::OF_BUILD, ..Opening::new(Class::Forward.code()).ok()? };
+    send(&mut writer, Kind::Hello, ours.encode()).await.ok()?;
+    let payload = within_step(receive(&mut FrameReader::new(reader, GREETING_MAX_BYTES), Side::Dialled)).await.ok()?;
+    Some(*Opening::decode(&payload).ok()?.levels.start())
 }
 
 /// Applies a timeout to one round trip of a dial. One timeout for the whole dial, which takes four round trips with
@@ -297,7 +324,7 @@ where
     let payload = receive(reader, Side::WasDialled).await?;
     let opening = Opening::decode(&payload)?;
     let ours = Opening::new(opening.class)?;
-    ours.check_fits(&opening)?;
+    ours.check_fits(&opening, own)?;
     let class = Class::from_code(opening.class);
     said.add(&payload);
     said.add(&ours.encode());

@@ -58,8 +58,8 @@ use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -72,6 +72,7 @@ use tokio::time::Instant;
 
 pub use error::BusError;
 pub use frame::Body;
+pub use greeting::{UPGRADE_ADVICE, level_in_force_at};
 pub use link::PendingCall;
 pub(crate) use lobby::Lobby;
 pub use outbox::Urgency;
@@ -93,7 +94,7 @@ use rejections::RejectionLog;
 pub(crate) mod services {
     pub(crate) const APPEND: u8 = 1;
     pub(crate) const HEARTBEAT: u8 = 2;
-    pub(crate) const VOTE: u8 = 3;
+    // 3 is reserved: the last release still serves it.
     pub(crate) const PRE_VOTE: u8 = 4;
     pub(crate) const TRANSFER_LEADER: u8 = 5;
     pub(crate) const SNAPSHOT: u8 = 6;
@@ -218,6 +219,8 @@ pub struct BusOptions {
     pub tls: Option<Tls>,
     /// The secrets of which peers must know one. If empty, no secret is required.
     pub secrets: Secrets,
+    /// Reject peers that work below the last release's level, until [`Bus::note_current_level`].
+    pub may_be_outdated: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -234,7 +237,7 @@ struct Shared {
     identity: RwLock<Identity>,
     /// Incremented when the identity changes or the bus shuts down. Every change closes all connections.
     changes: watch::Sender<u64>,
-    closed: std::sync::atomic::AtomicBool,
+    closed: AtomicBool,
     services: RwLock<VecMap<u8, Service>>,
     addresses: RwLock<VecMap<NodeId, String>>,
     overrides: RwLock<VecMap<NodeId, String>>,
@@ -245,6 +248,7 @@ struct Shared {
     missed_at: Mutex<Option<Instant>>,
     tls: Option<Tls>,
     secrets: Secrets,
+    may_be_outdated: AtomicBool,
 }
 
 impl Shared {
@@ -269,7 +273,7 @@ impl Shared {
 
     fn own(&self, binding: Binding) -> Own<'_> {
         let Identity { cluster, node } = *self.identity.read();
-        Own { cluster, node, secrets: &self.secrets, binding }
+        Own { cluster, node, secrets: &self.secrets, binding, may_be_outdated: self.may_be_outdated.load(Relaxed) }
     }
 
     fn address_of(&self, target: &Target) -> Result<String, BusError> {
@@ -335,7 +339,7 @@ pub struct Bus {
 impl Bus {
     /// Starts to accept connections. Must be called on a tokio runtime.
     pub fn start(options: BusOptions) -> std::io::Result<Arc<Self>> {
-        let BusOptions { node, listener, cluster, tls, secrets } = options;
+        let BusOptions { node, listener, cluster, tls, secrets, may_be_outdated } = options;
         let local_address = listener.local_addr()?;
         let shared = Arc::new(Shared {
             runtime: Handle::current(),
@@ -352,6 +356,7 @@ impl Bus {
             missed_at: Mutex::default(),
             tls,
             secrets,
+            may_be_outdated: may_be_outdated.into(),
         });
         crate::runtime::spawn(inbound::accept(Arc::clone(&shared), listener));
         let snapshot_rate = AtomicU64::new(SNAPSHOT_DEFAULT_BYTES_PER_SECOND);
@@ -400,6 +405,11 @@ impl Bus {
     pub fn set_identity(&self, cluster: u128, node: NodeId) {
         *self.shared.identity.write() = Identity { cluster, node };
         self.shared.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Records that the cluster has reached the last release's level. Returns whether that was not known before.
+    pub fn note_current_level(&self) -> bool {
+        self.shared.may_be_outdated.swap(false, Relaxed)
     }
 
     /// Sets a node's `host:port`. If the address has changed, closes the connections to the old one.

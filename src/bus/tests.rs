@@ -17,7 +17,8 @@ const SOON: Duration = Duration::from_secs(3);
 
 async fn start(node: u64, cluster: u128, tls: Option<Tls>, secrets: Secrets) -> Arc<Bus> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port").into();
-    Bus::start(BusOptions { node: NodeId(node), listener, cluster, tls, secrets }).expect("starts")
+    Bus::start(BusOptions { node: NodeId(node), listener, cluster, tls, secrets, may_be_outdated: false })
+        .expect("starts")
 }
 
 async fn bus(node: u64, cluster: u128) -> Arc<Bus> {
@@ -174,7 +175,13 @@ impl Raw {
         let stream = TcpStream::connect(bus.local_address()).await.expect("connects");
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = FrameReader::new(reader, GREETING_MAX_BYTES);
-        let own = Own { cluster, node: NodeId(99), secrets: &Secrets::default(), binding: Binding::default() };
+        let own = Own {
+            cluster,
+            node: NodeId(99),
+            secrets: &Secrets::default(),
+            binding: Binding::default(),
+            may_be_outdated: false,
+        };
         greeting::greet(&mut reader, &mut writer, &own, Class::Raft).await.expect("they greet");
         Self { reader, writer }
     }
@@ -271,7 +278,9 @@ async fn a_peer_that_comes_back_is_dialled_again() {
     assert!(ask(&a, ECHO, b"3").await.is_err() && a.is_out_of_reach(NodeId(2)));
     let listener = TcpListener::bind(address).await.expect("the port is free again");
     let (listener, secrets) = (listener.into(), Secrets::default());
-    let again = Bus::start(BusOptions { node: NodeId(2), listener, cluster: 7, tls: None, secrets }).expect("starts");
+    let again =
+        Bus::start(BusOptions { node: NodeId(2), listener, cluster: 7, tls: None, secrets, may_be_outdated: false })
+            .expect("starts");
     again.serve(ECHO, echo());
     let deadline = tokio::time::Instant::now() + SOON;
     while ask(&a, ECHO, b"4").await.is_err() {
@@ -288,7 +297,13 @@ async fn silence_node_2(a: &Bus) {
         let (stream, _) = silent.accept().await.expect("accepts");
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = FrameReader::new(reader, GREETING_MAX_BYTES);
-        let own = Own { cluster: 7, node: NodeId(2), secrets: &Secrets::default(), binding: Binding::default() };
+        let own = Own {
+            cluster: 7,
+            node: NodeId(2),
+            secrets: &Secrets::default(),
+            binding: Binding::default(),
+            may_be_outdated: false,
+        };
         greeting::answer(&mut reader, &mut writer, &own).await.expect("they greet");
         while let Ok(Some(_)) = reader.next(|_| {}, |_| true).await {}
     });

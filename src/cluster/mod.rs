@@ -43,7 +43,8 @@
 //! # Layering
 //! Each part may import only the parts before it in this list: [`metadata`], [`plan`], `reachability`, [`node`] (bus,
 //! open replicas, router and RPCs), `capacity`, [`forwarding`], [`participants`] (calls of cross-shard transactions),
-//! [`relay`] (pub/sub, invalidations, eviction), [`shared`] (settings, users, keyspaces, feature level, time),
+//! [`relay`] (pub/sub, invalidations, eviction), [`legacy`] (metadata of earlier releases),
+//! [`shared`] (settings, users, keyspaces, feature level, time),
 //! `health`, [`restore`], `migration`, [`backup`], [`controller`], [`coordinator`], [`scrub`], [`start`] (starts the
 //! services and tasks), [`conversion`] (turns a standalone server into a cluster).
 //!
@@ -59,6 +60,7 @@ pub mod conversion;
 pub mod coordinator;
 pub mod forwarding;
 mod health;
+pub mod legacy;
 pub mod metadata;
 mod migration;
 pub mod node;

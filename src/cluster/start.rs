@@ -22,7 +22,7 @@ use crate::cluster::node::{ClusterNode, addresses, ask, reports};
 use crate::cluster::relay::{evictor, invalidations, publishing, scripts, subscriptions};
 use crate::cluster::shared::{catch_up, clocks};
 use crate::cluster::{controller, coordinator};
-use crate::datadir::DataDir;
+use crate::datadir::{self, DataDir};
 use crate::raft::rebuild;
 use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
@@ -77,7 +77,9 @@ impl ClusterNode {
             let listener = listener.into_std()?;
             let _in_raft = raft.enter();
             let listener = TcpListener::from_std(listener)?.into();
-            Bus::start(BusOptions { node: number, listener, cluster: cluster.unwrap_or(0), tls, secrets })?
+            let may_be_outdated = cluster.is_none() || datadir::has_marker(&factory.dir, datadir::UPGRADING);
+            let cluster = cluster.unwrap_or(0);
+            Bus::start(BusOptions { node: number, listener, cluster, tls, secrets, may_be_outdated })?
         };
         Ok(Arc::new(Self::new(name, number, port, bus, factory)))
     }
@@ -98,7 +100,7 @@ impl ClusterNode {
         scripts::serve(self);
         crate::cluster::relay::awaited::serve(self);
         catch_up::serve(self, server.clone());
-        crate::cluster::shared::old_encodings::serve(self);
+        crate::cluster::legacy::encodings::serve(self);
         crate::cluster::shared::fingerprints::serve(self);
         crate::cluster::relay::pauses::serve(self, server.clone());
         crate::cluster::relay::clients::serve(self, server.clone());

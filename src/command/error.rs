@@ -49,10 +49,6 @@ impl CommandOutcome {
     pub fn has_left(&self) -> bool {
         matches!(self, Self::Failed(CommandError::Left))
     }
-
-    pub fn is_wrong_type(&self) -> bool {
-        matches!(self, Self::Failed(CommandError::Storage(StorageError::WrongType)))
-    }
 }
 
 pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");

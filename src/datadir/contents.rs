@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use super::{
     DataDir, DataDirError, IMPORT, NODE_ID, Persistence, UNFINISHED_RDB_PREFIX, USERS, VERSION, failed, read_line,
-    remove_if_present, require_level, sync_directory, write_file,
+    remove_if_present, sync_directory, write_file,
 };
 use crate::disk::{self, own_files};
-use crate::level::Level;
 use crate::types::ShardId;
 use crate::types::tag_prefixes::TagPrefixes;
 
@@ -24,8 +23,8 @@ const TAG_PREFIXES: &str = "kvorum-tag-prefixes";
 /// kvorum's top-level files. Each may also exist with the suffix `.tmp` while it is being replaced.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
                      cluster-id cluster-users history kvorum-backup-fence kvorum-backup-place kvorum-identity \
-                     kvorum-instance kvorum-memory-checked kvorum-redis-files kvorum-saves kvorum-tag-prefixes \
-                     node-id ADOPTED SETTING-ASIDE kvorum-users kvorum-users-applied";
+                     kvorum-instance kvorum-memory-check kvorum-redis-files kvorum-saves kvorum-tag-prefixes \
+                     node-id ADOPTED SETTING-ASIDE kvorum-upgrading kvorum-users kvorum-users-applied";
 
 /// Returns whether `name` is reserved in a data directory, for one of `FILES`, a data folder or an unfinished RDB file.
 pub fn is_reserved(name: &str) -> bool {
@@ -120,9 +119,6 @@ impl DataDir {
         }
         if let Some(rule) = TagPrefixes::find_mistake(configured) {
             return Err(DataDirError::TagPrefixMistake { rule: rule.to_owned(), file: self.path.join(TAG_PREFIXES) });
-        }
-        if !configured.is_empty() {
-            require_level(&self.path, Level::TAG_PREFIXES)?;
         }
         write_file(&self.path, TAG_PREFIXES, configured)
     }

@@ -5,8 +5,8 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use super::{
-    DataDir, DataDirError, NODE_ID, RESTORED, has_marker, read_line, remove_if_present, set_cluster_id, write_file,
-    write_marker,
+    DataDir, DataDirError, NODE_ID, RESTORED, has_marker, read_line, remove_if_present, set_cluster_id, set_marker,
+    write_file,
 };
 use crate::types::NodeId;
 
@@ -22,7 +22,7 @@ pub fn adopt_identity(
     cluster: u128,
     peers: &[(NodeId, String)],
 ) -> Result<(), DataDirError> {
-    write_marker(directory, ADOPTED)?;
+    set_marker(directory, ADOPTED, true)?;
     // Write the node ID first: without a cluster ID, the directory is still a valid empty node.
     write_file(directory, NODE_ID, name)?;
     set_cluster_id(directory, cluster, peers)

@@ -40,14 +40,15 @@
 //! - `kvorum-identity` (only after `kvorum repair --new-identity`): the new and the former ID, in 32 hexadecimal digits
 //!   each.
 //! - `kvorum-instance`: the names of the RDB and append-only files by which a server finds this directory.
-//! - `kvorum-memory-checked` (written only at the feature level of 0.6.0): the latest start that passed the upgrade's
-//!   memory check or did not need it (`server/process/upgrade.rs`).
+//! - `kvorum-memory-check` (empty): data from 0.6.0 has not passed its check yet (`server/legacy/memory_check.rs`).
 //! - `kvorum-redis-files`: the state of Redis's files when they were loaded or ignored
 //!   (`server/persistence/save/known.rs`).
-//! - `kvorum-saves` (from feature level 9): the RDB files as the server last saved them
+//! - `kvorum-saves`: the RDB files as the server last saved them
 //!   (`server/persistence/save/last_saves.rs`).
 //! - `kvorum-tag-prefixes` (only with `hash-tag-prefixes`): the value with which the stored keys were assigned to
 //!   slots.
+//! - `kvorum-upgrading` (empty, only in a cluster): the metadata may still be from before the last release
+//!   (`server/legacy`).
 //! - `kvorum-users`: the server's own users, and those of its last configuration (`server/access/stored.rs`).
 //! - `kvorum-users-applied` (only in a cluster): the configured users that the node has applied to the cluster's
 //!   (`cluster/shared/own_users.rs`).
@@ -90,6 +91,8 @@ const REPLACED: &str = "REPLACED";
 /// The file that distinguishes a restored copy of a node's directory from the original.
 pub const HISTORY: &str = "history";
 const CLUSTER_USERS: &str = "cluster-users";
+/// The marker of a node whose cluster has not yet reached the last release's feature level.
+pub const UPGRADING: &str = "kvorum-upgrading";
 /// The file that keeps a server's own users.
 pub const USERS: &str = "kvorum-users";
 /// The file that records which configured users a node has applied to its cluster.
@@ -193,8 +196,6 @@ pub struct DataDir {
     path: PathBuf,
     node_id: String,
     lock: LockedFile,
-    /// The [start mark](Self::start_mark) of the previous process that used the directory.
-    pub(crate) previous_start_mark: Option<String>,
 }
 
 impl DataDir {
@@ -222,7 +223,6 @@ impl DataDir {
     /// Locks a data directory, creating it if it is missing.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         disk::create_dir_all(path).map_err(failed("create the directory", path))?;
-        let previous_start_mark = start_mark(fs::metadata(path.join(LOCK)));
         let lock = claim(path)?;
         if level(path)?.is_none() {
             write_file(path, VERSION, &Level::FIRST.to_string())?;
@@ -231,17 +231,12 @@ impl DataDir {
         check_identity(path)?;
         let node_id = node_id(path)?;
         remove_unfinished_files(path);
-        let opened = Self { path: path.to_owned(), node_id, lock, previous_start_mark };
+        let opened = Self { path: path.to_owned(), node_id, lock };
         opened.finish_setting_aside().map(|()| opened)
     }
 
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// Returns the lock file's modification time, which identifies a start, because every start rewrites the file.
-    pub(crate) fn start_mark(&self) -> Option<String> {
-        start_mark(self.lock.metadata())
     }
 
     /// Returns this node's ID: 40 hexadecimal digits that persist across restarts.
@@ -381,17 +376,13 @@ pub fn is_restored(directory: &Path) -> Result<bool, DataDirError> {
 
 /// Marks a data directory as an older copy, or removes the mark. Blocking.
 pub fn note_restored(directory: &Path, is_restored: bool) -> Result<(), DataDirError> {
-    if is_restored {
-        return write_marker(directory, RESTORED);
-    }
-    remove_if_present(&directory.join(RESTORED))?;
-    sync_directory(directory)
+    set_marker(directory, RESTORED, is_restored)
 }
 
 /// Makes the next start give the directory a new identity outside any cluster. The directory must hold no shard.
 /// Blocking.
 pub fn note_replaced(directory: &Path) -> Result<(), DataDirError> {
-    write_marker(directory, REPLACED)
+    set_marker(directory, REPLACED, true)
 }
 
 /// Carries out [`note_replaced`]. The marker is deleted last, so that the next start completes an interrupted reset.
@@ -430,10 +421,14 @@ pub fn has_marker(directory: &Path, name: &str) -> bool {
     directory.join(name).metadata().is_ok_and(|found| found.is_file() && found.len() == 0)
 }
 
-/// Creates an empty file durably. Several tasks may do so concurrently.
-fn write_marker(directory: &Path, name: &str) -> Result<(), DataDirError> {
+/// Creates or removes an empty file durably. Several tasks may do so concurrently. Blocking.
+pub fn set_marker(directory: &Path, name: &str, is_set: bool) -> Result<(), DataDirError> {
     let path = directory.join(name);
-    File::create(&path).and_then(|file| file.sync_all()).map_err(failed("write", &path))?;
+    if is_set {
+        File::create(&path).and_then(|file| file.sync_all()).map_err(failed("write", &path))?;
+    } else {
+        remove_if_present(&path)?;
+    }
     sync_directory(directory)
 }
 
@@ -463,10 +458,6 @@ fn remove_unfinished_files(directory: &Path) {
             let _ = fs::remove_file(directory.join(&name));
         }
     }
-}
-
-fn start_mark(lock: io::Result<fs::Metadata>) -> Option<String> {
-    lock.ok().map(|lock| format!("{}.{:09}", lock.mtime(), lock.mtime_nsec()))
 }
 
 fn claim(directory: &Path) -> Result<LockedFile, DataDirError> {

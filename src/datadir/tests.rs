@@ -77,7 +77,7 @@ fn a_directory_that_needs_a_newer_build_is_refused() {
     drop(DataDir::open(root.path()).expect("open"));
     let version = root.path().join(VERSION);
     assert_eq!(fs::read_to_string(&version).expect("read"), "1\n");
-    for (needed, says) in [(Level::VALUE_CONDITIONS, "2\n"), (Level::FIRST, "2\n")] {
+    for (needed, says) in [(Level(2), "2\n"), (Level::FIRST, "2\n")] {
         require_level(root.path(), needed).expect("write");
         assert_eq!(fs::read_to_string(&version).expect("read"), says);
     }

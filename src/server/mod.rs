@@ -44,6 +44,7 @@ pub mod dispatch;
 mod eviction;
 mod import;
 pub mod keyspaces;
+mod legacy;
 pub mod monitoring;
 pub mod network;
 pub mod persistence;

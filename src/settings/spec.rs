@@ -1,8 +1,7 @@
 //! The definition of a row of the settings table, and the parsing and formatting of values.
 
-use super::bytes;
 use super::table::Setting;
-use crate::level::Level;
+use super::{bytes, removed};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
@@ -156,14 +155,11 @@ impl Traits {
 }
 
 impl SettingSpec {
-    /// Returns whether the setting is stored in the metadata and in backups at this feature level. `CONFIG SET` may
-    /// need a higher level; see `ClusterNode::check_cluster_wide`.
-    pub(crate) fn is_shared_at(&self, level: Level) -> bool {
-        self.cluster_wide && (self.group != Group::Encodings || level >= Level::SHARED_ENCODINGS)
-    }
-
     /// Parses a value. The error is the reason in Redis's wording, without the setting's name.
     pub(super) fn parse(&self, current: &str, asked: &str) -> Result<Value, String> {
+        if let Some(remedy) = removed::remedy(self.setting, asked) {
+            return Err(remedy.to_owned());
+        }
         match self.kind {
             Kind::Bool => match asked {
                 _ if asked.eq_ignore_ascii_case("yes") => Ok(Value::Number(1)),

@@ -13,7 +13,6 @@ use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
 use crate::datadir::{Instance, Persistence};
-use crate::level::Level;
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::Policy;
 use crate::types::glob;
@@ -465,9 +464,8 @@ impl Settings {
 
     /// Returns the cluster-wide settings that differ from their default on this node, with their values.
     pub fn changed_cluster_wide(&self) -> Vec<(Setting, String)> {
-        let changed = SETTINGS
-            .iter()
-            .filter(|spec| spec.is_shared_at(Level::in_force()) && self.value(spec.setting) != self.default_of(spec));
+        let changed =
+            SETTINGS.iter().filter(|spec| spec.cluster_wide && self.value(spec.setting) != self.default_of(spec));
         changed.map(|spec| (spec.setting, self.get(spec.setting))).collect()
     }
 
@@ -475,7 +473,7 @@ impl Settings {
     pub fn compared_by_restores(&self) -> Vec<(String, String)> {
         use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory};
         let is_compared = |spec: &&SettingSpec| {
-            (spec.is_shared_at(Level::in_force()) && !spec.sensitive)
+            (spec.cluster_wide && !spec.sensitive)
                 || [Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory]
                     .contains(&spec.setting)
         };

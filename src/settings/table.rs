@@ -149,9 +149,8 @@ with_ignored_settings! {
         /// How a node handles a command for a shard that another node leads. `proxy` forwards it, so any Redis client
         /// works. `redirect` replies MOVED, as Redis Cluster does, and needs a cluster client.
         ClusterRouting: "cluster-routing", Kind::Enum(&["proxy", "redirect"]), "proxy", CLUSTER_WIDE;
-        /// Let commands, transactions and scripts use keys of any slots, atomically. With `no`, and for clients that
-        /// are redirected, their keys must share a slot, as in Redis Cluster. A cluster needs feature level 5.
-        CrossShardTransactions: "cross-shard-transactions", Kind::Bool, "yes", CLUSTER_WIDE;
+        /// Commands, transactions and scripts can always use keys of any slots, so only `yes` is accepted.
+        CrossShardTransactions: "cross-shard-transactions", Kind::Bool, "yes", COMPAT.hidden();
         /// How MSET, MGET, DEL, UNLINK, EXISTS and TOUCH run over several shards. `atomic`: as one transaction.
         /// `split`: each shard executes its part at a moment of its own, which is faster.
         MultiKeyCommands: "multi-key-commands", Kind::Enum(&["atomic", "split"]), "atomic", CLUSTER_WIDE;
@@ -161,9 +160,9 @@ with_ignored_settings! {
         /// What a node calls itself on `port`. With `standalone`, INFO, HELLO and CLUSTER answer as a standalone Redis
         /// does, and cluster clients must start from a member port.
         ClusterIdentity: "cluster-identity", Kind::Enum(&["cluster", "standalone"]), "cluster", CLUSTER_WIDE;
-        /// Whether RDB files and `INFO keyspace` cover all keys, or only the node's replicas. `auto` means `cluster`,
-        /// unless the cluster was created below feature level 6. `cluster-routing redirect` always implies `node`.
-        ClusterDataScope: "cluster-data-scope", Kind::Enum(&["auto", "cluster", "node"]), "auto", CLUSTER_WIDE;
+        /// Whether RDB files and `INFO keyspace` cover all keys, or only the node's replicas. `cluster-routing redirect`
+        /// implies `node`.
+        ClusterDataScope: "cluster-data-scope", Kind::Enum(&["cluster", "node"]), "cluster", CLUSTER_WIDE;
         /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
         /// transaction fails with nothing written.
         CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 3_600_000 }, "3600000", CLUSTER_WIDE;
@@ -224,9 +223,8 @@ with_ignored_settings! {
         /// `cluster-announce-hostname`. With `unknown-endpoint`, cluster clients keep the host that they know.
         ClusterPreferredEndpointType: "cluster-preferred-endpoint-type",
             Kind::Enum(&["ip", "hostname", "unknown-endpoint"]), "ip", CLUSTER_WIDE;
-        /// Send cluster clients to each node's member port, on which it answers only for its own slots. `auto` means
-        /// yes, unless the cluster was created below feature level 5.
-        ClusterUseMemberPorts: "cluster-use-member-ports", Kind::Enum(&["auto", "yes", "no"]), "auto", CLUSTER_WIDE;
+        /// Send cluster clients to each node's member port, on which it answers only for its own slots.
+        ClusterUseMemberPorts: "cluster-use-member-ports", Kind::Bool, "yes", CLUSTER_WIDE;
         /// TCP port for cluster clients. 0 means `port` plus 20000, or any free port if that one is taken.
         ClusterMemberPort: "cluster-member-port", Kind::Int { min: 0, max: 65535 }, "0", START;
         /// TLS port for cluster clients. 0 means `tls-port` plus 20000, or any free port if that one is taken.
@@ -245,7 +243,7 @@ with_ignored_settings! {
         Dir: "dir", one(special::directory, "a directory"), "kvorum-data", START;
         /// Highest feature level to use. Set it to the old version's level before an upgrade, so that you can roll
         /// back.
-        MaxFeatureLevel: "max-feature-level", Kind::Int { min: 5, max: 255 }, "255", START;
+        MaxFeatureLevel: "max-feature-level", Kind::Int { min: 8, max: 255 }, "255", START;
         /// Number of databases available to SELECT.
         Databases: "databases", Kind::Int { min: 1, max: 16384 }, "16", START;
         /// Number of shards of a standalone server. Shards execute writes in parallel. The number is fixed when the

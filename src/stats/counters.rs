@@ -151,8 +151,6 @@ pub struct ShardStats {
     /// Changes since the shard was opened. Never reset.
     pub dirty: AtomicU64,
     pub entries: AtomicU64,
-    /// Calls of `lock_for_read` in a cluster, which approximate the batches of reads.
-    pub read_batches: StripedCounter,
     /// The size of the data when it was last measured.
     pub seen_bytes: AtomicU64,
     /// The memory and file sizes of the engines when they were last measured.
@@ -206,7 +204,6 @@ impl Default for ShardStats {
         Self {
             dirty: AtomicU64::default(),
             entries: AtomicU64::default(),
-            read_batches: StripedCounter::default(),
             seen_bytes: AtomicU64::default(),
             seen_usage: Default::default(),
             snapshot_last_ms: AtomicI64::default(),

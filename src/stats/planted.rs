@@ -74,7 +74,7 @@ impl PlantedBugs {
 
     #[inline]
     pub fn has(&self, bug: Bug) -> bool {
-        cfg!(debug_assertions) && self.0.load(Relaxed) & (1 << bug as u32) != 0
+        cfg!(any(test, debug_assertions)) && self.0.load(Relaxed) & (1 << bug as u32) != 0
     }
 
     /// Returns the names of the planted bugs, separated by commas.

@@ -14,6 +14,7 @@ const CLUSTER_PARTS: &[&str] = &[
     "forwarding",
     "participants",
     "relay",
+    "legacy",
     "shared",
     "health",
     "restore",

@@ -14,7 +14,7 @@ fn ends(stream: DuplexStream) -> Ends {
 }
 
 fn own(node: u64, cluster: u128, secrets: &Secrets) -> Own<'_> {
-    Own { cluster, node: NodeId(node), secrets, binding: Binding::default() }
+    Own { cluster, node: NodeId(node), secrets, binding: Binding::default(), may_be_outdated: false }
 }
 
 /// Runs a handshake, and returns the results of the dialling side and the listener.
@@ -158,6 +158,25 @@ async fn newer_builds_are_understood_as_far_as_they_want_to_be() {
             && why.contains(&format!("up to {}", Level::newest())),
         "{why}"
     );
+}
+
+#[tokio::test]
+async fn nodes_from_before_the_last_release_are_rejected() {
+    let none = Secrets::default();
+    for (in_force, newest, may_be_outdated, is_admitted) in [
+        (7, 7, false, false),
+        (1, 5, false, false),
+        (7, 8, true, false),
+        (8, 8, true, true),
+        // The peer has just started, and has not read its metadata.
+        (1, 8, false, true),
+    ] {
+        let opening = Opening { levels: Level(in_force)..=Level(newest), ..Opening::new(0).expect("random") };
+        let words = [opening.encode(), Introduction::encode(7, NodeId(1), |_| Vec::new())];
+        let (_, met) = recite(&words, &Own { may_be_outdated, ..own(2, 7, &none) }).await;
+        let refusal = met.err().map(|why| why.to_string().contains(UPGRADE_ADVICE));
+        assert_eq!(refusal, (!is_admitted).then_some(true), "{in_force} to {newest}");
+    }
 }
 
 #[test]

@@ -75,9 +75,8 @@ impl Restore {
         };
         let (meta, details) = source.clone().unwrap_or_default();
         let mut meta = if self.scope.is_keys_only { Meta::default() } else { meta };
-        if self.keeps_settings || self.is_partial() {
-            meta.settings.clear();
-        }
+        let restores_settings = !self.keeps_settings && !self.is_partial();
+        meta.settings.retain(|(name, value)| restores_settings && !crate::settings::is_removed(name, value));
         let users = self.choose_users(&runtime, &archive, is_writer, std::mem::take(&mut meta.users))?;
         match &self.destination {
             Destination::Node(node) => self.check_target(node, &meta, users.as_deref(), source.as_ref())?,

@@ -54,7 +54,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
-            let mailbox = Mailbox::of_connection(incoming.has_ended, true);
+            let mailbox = Mailbox::of_connection(incoming.has_ended);
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
             let must_flush = must_flush_messages(&shard, &batch);

@@ -186,6 +186,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeError> {
     let number = match &question {
         Question::Replicas => return Ok(Reply::Replicas(replicas(node))),
+        Question::Setting { .. } => return Err(NodeError::NotAboutShard),
         Question::TimeOfDay => return Ok(Reply::TimeOfDay(clock::time_of_day_us(), clock::cluster_time_us())),
         Question::Keyspaces => return Ok(Reply::Keyspaces(keyspace_status(node))),
         Question::Transact(transaction) => {
@@ -198,13 +199,6 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
                 Err(MetadataError::Conflict) => Ok(Reply::Conflict),
                 Err(error) => Err(error.into()),
             };
-        }
-        // Keep the level from rising above 6 while this node is starting: the start may still fail for lack of memory
-        // (`server/process/upgrade.rs`).
-        Question::RequireLevel(_)
-            if node.lifecycle.is_loading() && node.state().is_some_and(|state| state.level == Level::SEARCH) =>
-        {
-            return Err(std::io::Error::other("it is still starting").into());
         }
         Question::RequireLevel(level) => {
             node.require_level(Level(*level)).await?;
@@ -226,7 +220,6 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
         | Question::Digest { shard, .. }
         | Question::DigestOfSlots { shard, .. }
         | Question::HasIndexes { shard, .. }
-        | Question::Setting { shard, .. }
         | Question::Watch { shard, .. }
         | Question::Unwatch { shard, .. }
         | Question::Transfer { shard, .. }
@@ -278,13 +271,6 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             });
             digest.await?.map_err(NodeError::from)
         }
-        Question::Setting { name, value, .. } => {
-            if shard.replicate_setting(name, value).await {
-                Ok(Reply::Done)
-            } else {
-                not_leader(shard.leader())
-            }
-        }
         Question::Watch { db, keys, to, .. } => {
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let to = to.map(|(origin, number)| WatchId { origin, number });
@@ -320,6 +306,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
         }
         Question::Replicas
         | Question::Keyspaces
+        | Question::Setting { .. }
         | Question::Transact(_)
         | Question::TimeOfDay
         | Question::RequireLevel(_)

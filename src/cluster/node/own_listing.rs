@@ -5,18 +5,9 @@ use std::net::{IpAddr, UdpSocket};
 use super::listings::{Listing, MemberPorts};
 use super::{ClusterNode, addresses};
 use crate::cluster::metadata::state::ClusterState;
-use crate::level::Level;
 use crate::settings::Setting;
 
 impl ClusterNode {
-    /// Returns whether this node should listen on member ports.
-    pub fn wants_member_ports(&self, state: &ClusterState) -> bool {
-        match self.factory.settings.word(Setting::ClusterUseMemberPorts) {
-            "auto" => state.began_with_member_ports,
-            word => word == "yes" && state.level >= Level::REDIS_8,
-        }
-    }
-
     /// Updates this node's listing. If clients may be unable to reach an `open` port because of NAT or port mapping,
     /// returns the setting that would announce it.
     pub fn list_itself(&self, state: &ClusterState, open: MemberPorts) -> Option<Setting> {

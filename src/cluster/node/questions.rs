@@ -22,7 +22,7 @@ pub enum Question {
         /// If set, only the leader responds, and the digest includes all acknowledged writes.
         of_leader: bool,
     },
-    /// To a shard's leader, below level 8: changes an encoding setting.
+    /// Never sent. It holds its place, because a variant is encoded by its position.
     Setting { shard: u32, name: String, value: String },
     /// To the metadata leader: commits a transaction.
     Transact(Transaction),
@@ -58,9 +58,9 @@ pub enum Question {
         /// The number of a collection's elements to sample.
         samples: u64,
     },
-    /// To a shard's leader: returns the digest of some slots. Since level 4.
+    /// To a shard's leader: returns the digest of some slots.
     DigestOfSlots { shard: u32, slots: SlotSet },
-    /// Returns whether a replica has at least `count` search indexes that run at about full speed. Since level 6.
+    /// Returns whether a replica has at least `count` search indexes that run at about full speed.
     HasIndexes { shard: u32, count: usize },
 }
 
@@ -77,7 +77,7 @@ pub enum Reply {
     /// The watch to add keys to no longer exists, or there are too many watches.
     WatchIsGone,
     Done,
-    /// Nothing was executed, except possibly a `Setting`. Holds the leader's ID, or 0 if it is unknown.
+    /// Nothing was executed. Holds the leader's ID, or 0 if it is unknown.
     NotLeader(u64),
     /// Another metadata change came first. Nothing was changed.
     Conflict,

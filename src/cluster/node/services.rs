@@ -51,7 +51,7 @@ pub(in crate::cluster) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
 pub(in crate::cluster) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
 /// Returns once a node has the newest metadata; see `catch_up`.
 pub(in crate::cluster) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
-/// Returns the encoding settings of a node's replicas; see `old_encodings`.
+/// Returns the encoding settings of a node's replicas; see `legacy::encodings`.
 pub(in crate::cluster) const ENCODINGS: u8 = SERVICE_FIRST_FREE + 160;
 /// Announces that the sender's disk is full; see `full_disks`.
 pub(in crate::cluster) const DISK_FULL: u8 = SERVICE_FIRST_FREE + 41;

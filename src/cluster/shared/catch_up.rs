@@ -12,7 +12,6 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, services};
-use crate::level::Level;
 use crate::runtime::join_all;
 
 /// How long a change waits for another node.
@@ -62,9 +61,6 @@ impl ClusterNode {
 
     /// Waits until the other responding nodes have applied all committed changes.
     pub(in crate::cluster) async fn wait_for_peers_to_apply(&self, state: &ClusterState) {
-        if state.level < Level::PROGRAMS {
-            return;
-        }
         let others = state.nodes.keys().copied().filter(|&other| other != self.number && self.is_connected(other));
         let asking: Vec<_> =
             others.map(|other| timeout(SPREAD_TIMEOUT, self.call::<(), ()>(other, services::CATCH_UP, &()))).collect();

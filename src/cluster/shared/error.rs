@@ -17,8 +17,8 @@ pub enum SharedError {
     LevelWaits(Level, u64, NodeError),
     #[error("feature level {0} is not active yet: {1}")]
     LevelNotCommitted(Level, MetadataError),
-    #[error("it needs feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
-    SettingNeedsLevel(Level),
+    #[error("the cluster's upgrade is not finished: start all nodes, or remove those that are lost")]
+    UpgradeUnfinished,
     #[error("cannot apply the cluster-wide setting {0}: {1}")]
     SettingRefused(String, SettingError),
     #[error("cannot load the cluster's users: {0}")]
@@ -52,8 +52,6 @@ pub enum SharedError {
     ManyChanges,
     #[error("conflict with concurrent changes; try again")]
     Contended,
-    #[error("cluster-wide users need feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
-    UsersNeedLevel(Level),
     #[error("the ACL rules of all users must not exceed {ACL_USERS_MAX_BYTES} bytes")]
     UsersTooLarge,
     /// A standalone server's users are too large to convert to a cluster.

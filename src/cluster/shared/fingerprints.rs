@@ -26,7 +26,7 @@ const USERS: &str = "users";
 const RENAMES: &str = "rename-command";
 
 /// The settings to compare. Each can change whether a client is admitted, or the reply to a request.
-const OBSERVABLE: [Setting; 22] = [
+const OBSERVABLE: [Setting; 21] = [
     Setting::ProtectedMode,
     Setting::TlsAuthClients,
     Setting::Databases,
@@ -35,7 +35,6 @@ const OBSERVABLE: [Setting; 22] = [
     Setting::ClusterRouting,
     Setting::ClusterIdentity,
     Setting::ClusterDataScope,
-    Setting::CrossShardTransactions,
     Setting::MultiKeyCommands,
     Setting::OrderedPipelines,
     Setting::ReadPolicy,
@@ -61,9 +60,9 @@ fn fingerprint(node: &ClusterNode, salt: u64) -> Fingerprint {
         let hash = Sha256::new_with_prefix(salt.to_le_bytes()).chain_update(value).finalize();
         (name.to_owned(), u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]))
     };
-    // The default read policy differs between the builds of a rolling upgrade.
-    let compared =
-        OBSERVABLE.into_iter().filter(|&it| it != Setting::ReadPolicy || Level::CONFIRMED_READS.is_in_force());
+    // These defaults differ between the builds of a rolling upgrade.
+    let has_new_default = |it| matches!(it, Setting::ReadPolicy | Setting::ClusterDataScope);
+    let compared = OBSERVABLE.into_iter().filter(|&it| !has_new_default(it) || Level::CONFIRMED_READS.is_in_force());
     let settings = compared.map(|it| (it.spec().name, node.factory.settings.get(it).into_bytes()));
     let renames = node.factory.settings.renames().iter().map(|it| [&it.from[..], b" ", &it.to, b"\n"].concat());
     let renames = renames.map(|it| it.to_ascii_lowercase()).into_set().into_iter().flatten().collect();
@@ -111,9 +110,6 @@ fn outliers(all: &VecMap<NodeId, Fingerprint>) -> VecMap<String, Disagreement> {
 
 /// Returns a problem for the users, and for each setting, on which the responding nodes disagree.
 pub(in crate::cluster) async fn differences(node: &ClusterNode, state: &ClusterState) -> Vec<Problem> {
-    if state.level < Level::FINGERPRINTS {
-        return Vec::new();
-    }
     let salt = clock::entropy();
     let first = outliers(&gather(node, state, salt).await);
     if first.is_empty() {

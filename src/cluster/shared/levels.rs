@@ -9,12 +9,14 @@
 //! So as long as one node runs the old build, every node can be rolled back to it.
 
 use super::error::SharedError;
-use super::old_encodings;
+use crate::cluster::legacy;
 use crate::cluster::metadata::state::{ClusterState, level_value};
 use crate::cluster::metadata::{MetadataError, Transaction};
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::{ClusterNode, ask};
+use crate::datadir;
 use crate::level::Level;
-use crate::runtime::join_all;
+use crate::runtime::{self, join_all};
 use crate::types::NodeId;
 
 impl ClusterNode {
@@ -41,7 +43,12 @@ impl ClusterNode {
 }
 
 pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
-    if !state.level.is_in_force() {
+    if state.level >= Level::LAST_RELEASE && node.bus.note_current_level() {
+        let dir = node.factory.dir.clone();
+        let removal = runtime::run_blocking(move || datadir::set_marker(&dir, datadir::UPGRADING, false));
+        removal.await.map_err(NodeError::from)?.map_err(NodeError::from)?;
+    }
+    if state.level > Level::in_force() {
         // Record the level here too, in case this node joined later or has lost its directory since.
         node.require_level(state.level).await?;
         state.level.enforce();
@@ -52,12 +59,10 @@ pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState)
 pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
-    // A node with data from 0.6.0 refuses to record any level until it has checked that its data fits `maxmemory`. So
-    // ask for the current level first: no node may record the new one while a rollback may still be needed.
-    if state.level == Level::SEARCH && require_everywhere(node, state, state.level).await.is_err() {
+    let adopted = legacy::encodings::adoption(node, state).await;
+    let Some(mut changes) = adopted.map_err(|(other, why)| SharedError::LevelWaits(level, other.0, why))? else {
         return Ok(());
-    }
-    let Some(mut changes) = old_encodings::adoption(node, state, level).await? else { return Ok(()) };
+    };
     require_everywhere(node, state, level).await?;
     let (name, value) = level_value(level);
     changes.push((name, Some(value)));

@@ -9,7 +9,6 @@ pub mod error;
 pub(super) mod fingerprints;
 pub(super) mod keyspaces;
 pub(super) mod levels;
-pub(super) mod old_encodings;
 pub mod own_users;
 pub mod settings;
 pub(super) mod state;

@@ -11,13 +11,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::SharedError;
-use super::old_encodings;
+use crate::cluster::legacy;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::setting_name;
 use crate::cluster::node::ClusterNode;
-use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::subscriber::Subscriber;
-use crate::level::Level;
 use crate::runtime::join_all;
 use crate::settings::{Group, Setting};
 use crate::shard::encoding;
@@ -25,55 +23,21 @@ use crate::shard::encoding;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between attempts to get the current metadata after a start.
 const CONFIRM_RETRY: Duration = Duration::from_millis(50);
-/// The settings that can be shared below [`Level::PROGRAMS`], apart from the encoding settings.
-const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
-const WITH_SLOTS: [Setting; 3] =
-    [Setting::ClusterBalance, Setting::ClusterBalanceHalfLife, Setting::ClusterBalanceMinLoad];
-const WITH_REDIS_8: [Setting; 3] =
-    [Setting::ClusterPreferredEndpointType, Setting::ClusterUseMemberPorts, Setting::SentinelMasterName];
-const WITH_TRANSACTIONS: [Setting; 4] =
-    [Setting::CrossShardTransactions, Setting::MultiKeyCommands, Setting::CrossShardMaxMs, Setting::CrossShardMaxBytes];
-const WITH_DEMAND: [Setting; 4] =
-    [Setting::ClusterDataScope, Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
-/// The highest `cross-shard-max-ms` that nodes of level 5 accept.
-const LEVEL_5_CROSS_SHARD_MAX_MS: u64 = 600_000;
-/// The letters of `notify-keyspace-events` that level 5 nodes reject.
-const LEVEL_6_EVENT_FLAGS: [char; 7] = ['a', 'o', 'c', 'S', 'T', 'I', 'V'];
 
 impl ClusterNode {
-    /// Checks that the feature level allows sharing a setting with its current local value.
+    /// Checks that a setting's cluster-wide value can be changed now.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
-        if setting.spec().group == Group::Encodings {
-            // Encoding settings can be shared at every level; see `old_encodings`.
-            return Ok(());
+        let is_adopted = self.state().is_none_or(|state| legacy::encodings::are_adopted(&state));
+        if is_adopted || setting.spec().group != Group::Encodings {
+            Ok(())
+        } else {
+            Err(SharedError::UpgradeUnfinished)
         }
-        if self.state().is_none_or(|state| state.level < Level::LARGE_INDEXES)
-            && setting.spec().name.starts_with("search-")
-        {
-            return Err(SharedError::SettingNeedsLevel(Level::LARGE_INDEXES));
-        }
-        let is_too_long =
-            setting == Setting::CrossShardMaxMs && self.factory.settings.unsigned(setting) > LEVEL_5_CROSS_SHARD_MAX_MS;
-        let has_new_flags = setting == Setting::NotifyKeyspaceEvents
-            && self.factory.settings.string(setting).contains(LEVEL_6_EVENT_FLAGS);
-        if self.state().is_none_or(|state| state.level < Level::DEMAND)
-            && (WITH_DEMAND.contains(&setting) || is_too_long || has_new_flags)
-        {
-            return Err(SharedError::SettingNeedsLevel(Level::DEMAND));
-        }
-        if self.state().is_none_or(|state| state.level < Level::TRANSACTIONS) && WITH_TRANSACTIONS.contains(&setting) {
-            return Err(SharedError::SettingNeedsLevel(Level::TRANSACTIONS));
-        }
-        if self.state().is_none_or(|state| state.level < Level::REDIS_8) && WITH_REDIS_8.contains(&setting) {
-            return Err(SharedError::SettingNeedsLevel(Level::REDIS_8));
-        }
-        if self.state().is_none_or(|state| state.level < Level::SLOTS) && WITH_SLOTS.contains(&setting) {
-            return Err(SharedError::SettingNeedsLevel(Level::SLOTS));
-        }
-        if self.state().is_none_or(|state| state.level < Level::PROGRAMS) && !BEFORE_PROGRAMS.contains(&setting) {
-            return Err(SharedError::SettingNeedsLevel(Level::PROGRAMS));
-        }
-        Ok(())
+    }
+
+    /// Returns the configured values of the settings that have been changed since the start.
+    pub(in crate::cluster) fn configured_values(&self) -> Vec<(&'static str, String)> {
+        self.shared.configured.lock().iter().map(|(name, value)| (*name, value.clone())).collect()
     }
 
     /// Saves a setting's local value before its first change, so that it can be restored if the cluster has no value.
@@ -92,20 +56,6 @@ impl ClusterNode {
         server: &dyn Subscriber,
         values: &[(Setting, String)],
     ) -> Result<(), SharedError> {
-        let state = self.state().ok_or(NodeError::NoCluster)?;
-        let (mut shared, old): (Vec<_>, Vec<_>) =
-            values.iter().partition(|(it, _)| !old_encodings::covers(*it, state.level));
-        let logged = if old.is_empty() { Ok(true) } else { old_encodings::set(self, &state, &old).await };
-        if let Ok(false) = logged {
-            shared.extend(old);
-        }
-        if !shared.is_empty() {
-            self.commit_settings(server, &shared).await?;
-        }
-        logged.map(drop).map_err(SharedError::from)
-    }
-
-    async fn commit_settings(&self, server: &dyn Subscriber, values: &[&(Setting, String)]) -> Result<(), SharedError> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
         let committed =
             self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
@@ -132,11 +82,7 @@ impl ClusterNode {
 
     /// Removes a setting's cluster-wide value. Each node reverts to the value that it was started with.
     pub async fn unset_cluster_wide(&self, server: &dyn Subscriber, setting: Setting) -> Result<(), SharedError> {
-        let needed =
-            if setting.spec().group == Group::Encodings { Level::SHARED_ENCODINGS } else { Level::RECOVERY_COMMANDS };
-        if self.state().is_none_or(|state| state.level < needed) {
-            return Err(SharedError::SettingNeedsLevel(needed));
-        }
+        self.check_cluster_wide(setting)?;
         let removal = Transaction::new(None, vec![(setting_name(setting.spec().name), None)]);
         self.commit_everywhere(removal, Instant::now() + TIMEOUT).await?;
         self.apply_change(server).await
@@ -163,7 +109,7 @@ impl ClusterNode {
     }
 
     /// Applies changes of the cluster-wide settings to this node, and blocks data access during a restore.
-    pub(in crate::cluster) fn apply_cluster_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
+    pub fn apply_cluster_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         self.apply_settings(server, self.shared.has_current_settings())
     }
 
@@ -173,11 +119,12 @@ impl ClusterNode {
         let mut last_applied = self.shared.applied.lock();
         // Read under the lock, so that an older value is never applied after a newer one.
         let Some(state) = self.state() else { return Ok(()) };
-        for (name, _) in last_applied.extract_if(.., |name, _| !state.settings.contains_key(name)) {
+        let values = legacy::settings::effective(&state, &self.factory.settings);
+        for (name, _) in last_applied.extract_if(.., |name, _| !values.contains_key(name)) {
             let configured = self.shared.configured.lock().get(name.as_str()).cloned();
             configured.map_or(Ok(()), |value| server.apply_setting(&name, &value))?;
         }
-        for (name, value) in &state.settings {
+        for (name, value) in &values {
             if last_applied.get(name) == Some(value) {
                 continue;
             }
@@ -188,7 +135,7 @@ impl ClusterNode {
             tracing::info!(setting = %name, %value, "applied a cluster-wide setting");
             last_applied.insert(name.clone(), value.clone());
         }
-        if is_current && state.level >= Level::SHARED_ENCODINGS {
+        if is_current && legacy::encodings::are_adopted(&state) {
             let values = self.factory.settings.encoding();
             self.shards.all().iter().for_each(|shard| encoding::set(shard, &values));
         }

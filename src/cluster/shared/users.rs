@@ -334,19 +334,12 @@ impl SharedUsers {
                 Some(_) if Instant::now() >= deadline => return Err(SharedError::Contended),
                 _ => {}
             }
-            if self.node.state().is_none_or(|state| state.level < Level::PROGRAMS) {
-                return Err(SharedError::UsersNeedLevel(Level::PROGRAMS));
-            }
             let before = if list.version == 0 { own.clone() } else { list.users()? };
             let mut users = before.clone();
             let answer = match edit(&mut users) {
                 Ok(answer) => answer,
                 Err(error) => return Ok(Err(error)),
             };
-            if !self.node.state().is_some_and(|state| users.are_readable_at(state.level)) {
-                let needed = [Level::REDIS_8, Level::ORDER].into_iter().find(|&level| users.are_readable_at(level));
-                return Err(SharedError::UsersNeedLevel(needed.unwrap_or(Level::TAKE_OVERS)));
-            }
             list.text = users.text();
             if list.text.len() > ACL_USERS_MAX_BYTES {
                 return Err(SharedError::UsersTooLarge);
@@ -407,11 +400,8 @@ pub(in crate::cluster) async fn share_own(node: &ClusterNode) -> Result<(), Shar
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     while let Some(users) = own_users(node)? {
         let state = node.current_state().await?;
-        if state.level < Level::PROGRAMS || node.metadata().is_some_and(|metadata| metadata.get(USERS).is_some()) {
+        if node.metadata().is_some_and(|metadata| metadata.get(USERS).is_some()) {
             break;
-        }
-        if !users.are_readable_at(state.level) {
-            return Err(SharedError::UsersNeedLevel(Level::TAKE_OVERS));
         }
         if Instant::now() >= deadline {
             return Err(SharedError::Contended);

@@ -305,6 +305,7 @@ impl Cluster {
             cluster: CLUSTER,
             tls: None,
             secrets: Default::default(),
+            may_be_outdated: false,
         })
         .expect("starts");
         for ((from, to), proxy) in &self.proxies {

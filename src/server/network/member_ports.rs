@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 
 use super::listeners::listen_at;
 use super::loading::LoadingGate;
+use crate::cluster::legacy;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::listings::MemberPorts;
-use crate::level::Level;
 use crate::runtime;
 use crate::server::Server;
 use crate::server::connection::accept::accept_forever;
@@ -83,14 +83,18 @@ impl Drop for Open {
 
 /// Opens and closes the member ports according to the cluster's settings, and announces them to the other nodes.
 pub(in crate::server) async fn serve(server: Arc<Server>, entrance: LoadingGate) {
-    let (mut open, mut last_problem) = (None::<Open>, None);
+    let (mut open, mut last_problem, mut is_first) = (None::<Open>, None, true);
     loop {
         if let Some((node, state)) = server.cluster.as_ref().and_then(|node| Some((node, node.state()?))) {
             let mut problem = None;
-            if !node.wants_member_ports(&state) {
+            // The first round can precede the controller's, and must not open a port that the cluster has closed. The
+            // controller reports a setting that this node rejects.
+            if std::mem::take(&mut is_first) {
+                drop(node.apply_cluster_settings(&*server));
+            }
+            if !server.settings.bool(Setting::ClusterUseMemberPorts) {
                 open = None;
-                let is_upgraded = server.settings.word(Setting::ClusterUseMemberPorts) == "auto";
-                if is_upgraded && state.level >= Level::REDIS_8 {
+                if legacy::settings::kept_value(&state, &server.settings, Setting::ClusterUseMemberPorts).is_some() {
                     let remedy = "allow the member ports in the firewall, and set 'cluster-use-member-ports yes'";
                     problem = Some(remedy.to_owned());
                 }

@@ -94,7 +94,7 @@ impl Topology {
             "hostname" => EndpointType::Hostname,
             _ => EndpointType::Unknown,
         };
-        let is_wanted = !redirects && node.wants_member_ports(&state);
+        let is_wanted = !redirects && server.settings.bool(Setting::ClusterUseMemberPorts);
         let has_port = |number: &NodeId| match node.listings.member_ports(*number) {
             Some(ports) => member_port(&state, *number, ports, is_tls).is_some(),
             None => *number != node.number,

@@ -8,7 +8,6 @@ use crate::acl::Permissions;
 use crate::cluster::node::access::Access;
 use crate::command::find;
 use crate::command::renames::{RenameError, Renames};
-use crate::level::Level;
 use crate::server::access::users;
 use crate::server::network::tls::Tls;
 use crate::settings::{Rename, Setting, Settings};
@@ -101,12 +100,6 @@ fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
             "maxmemory ({maxmemory}) is above the container's memory limit ({limit}), so the kernel may kill the server \
              before it refuses a write or evicts a key; lower maxmemory, or raise the limit"
         ));
-    }
-    let level = Level::ARCHIVE_WRITER;
-    if settings.int(Setting::MaxFeatureLevel) < level.0.into()
-        && !settings.string(Setting::BackupEncryptionKeyFile).is_empty()
-    {
-        warnings.push(format!("no backup is written: encryption needs max-feature-level {level} or higher"));
     }
     if find(b"CLUSTER").is_some_and(|spec| renames.name_of(spec).is_some()) {
         warnings.push("CLUSTER is renamed or disabled, so 'kvorum cluster' cannot manage this server".to_owned());

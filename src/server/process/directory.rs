@@ -7,7 +7,6 @@ use anyhow::Context as _;
 
 use super::runtime_files;
 use crate::datadir::DataDir;
-use crate::level::Level;
 use crate::settings::{Setting, Settings};
 use crate::types::tag_prefixes::TagPrefixes;
 
@@ -36,9 +35,6 @@ pub(super) fn open(settings: &Settings) -> anyhow::Result<DataDir> {
 /// Applies `hash-tag-prefixes`. Must be called before any slot is computed.
 pub(super) fn enforce_tag_prefixes(settings: &Settings) -> anyhow::Result<()> {
     let rules = TagPrefixes::parse(&settings.string(Setting::HashTagPrefixes))?;
-    if rules != TagPrefixes::default() {
-        Level::TAG_PREFIXES.known().context("hash-tag-prefixes")?;
-    }
     assert!(rules.enforce(), "a process starts one server");
     Ok(())
 }

@@ -13,4 +13,3 @@ pub mod runtime_files;
 pub(super) mod signals;
 pub(super) mod supervisor;
 pub mod threads;
-mod upgrade;

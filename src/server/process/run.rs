@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::banner::{BannerFacts, banner};
 use super::signals::Signals;
 use super::supervisor::{self, State};
-use super::{daemon, runtime_files, upgrade};
+use super::{daemon, runtime_files};
 use crate::clock;
 use crate::clock::file::ClockFile;
 use crate::cluster::backup::{Configured, hold_from_start};
@@ -34,6 +34,7 @@ use crate::metrics::HttpPort;
 use crate::raft::{LogOptions, SharedLog};
 use crate::runtime;
 use crate::server::console::Console;
+use crate::server::legacy::{self, memory_check};
 use crate::server::monitoring::health::{Health, why_broken};
 use crate::server::monitoring::{logging, memory};
 use crate::server::network::listeners::Listeners;
@@ -80,6 +81,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = super::directory::open(&settings)?;
+    legacy::refuse_mixed_cluster(&data_dir, access.tls.as_ref()).await?;
     // Lock the directory first, so that an accidental second start does not overwrite the running server's PID file.
     runtime_files::write_pidfile(&settings);
     let planning = runtime::run_blocking({
@@ -102,18 +104,14 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         runtime::spawn(ClockFile::resume(data_dir.path(), boot_id).follow());
     }
     tracing::info!(dir = %data_dir.path().display(), clean, "locked the data directory");
-    if settings.int(Setting::MaxFeatureLevel) < Level::OF_BUILD.0.into() {
+    if Level::newest() < Level::OF_BUILD {
         tracing::warn!("max-feature-level holds this server at level {}; newer features are off", Level::newest());
-    } else if Level::newest() < Level::OF_BUILD {
-        tracing::warn!(
-            "KVORUM_NEWEST_LEVEL limits this server to feature level {}; it is for tests only",
-            Level::newest()
-        );
     }
-
-    let checks_memory = upgrade::is_check_due(&data_dir)?;
+    legacy::begin_upgrade(&data_dir)?;
     if !clustered {
-        raise_standalone_level(&data_dir, if checks_memory { Level::SEARCH } else { Level::newest() })?;
+        // A standalone server needs no agreement, because no other node reads what it writes.
+        datadir::require_level(data_dir.path(), Level::newest())?;
+        Level::newest().enforce();
     }
     let machine_went_down = data_dir.was_in_use_at_a_crash(clean)?;
 
@@ -157,18 +155,15 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             node.fetch_subscriber_counts().await;
         }
     }
-    if checks_memory {
+    if memory_check::is_due(&server) {
         let checking = async {
             tokio::select! {
-                checked = upgrade::check_memory(&server) => checked,
+                checked = memory_check::run(&server) => checked,
                 why = wait_for_fatal_error(&server) => Err(why),
             }
         };
         if let Err(refusal) = signals.exit_on_signal_during(checking).await {
             return shut_down(&server, alone.as_deref(), false).await.and(Err(refusal));
-        }
-        if !clustered {
-            raise_standalone_level(&server.data_dir, Level::newest())?;
         }
     }
     let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
@@ -197,11 +192,6 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     supervisor::notify(State::Stopping);
     let closed = shut_down(&server, alone.as_deref(), ended.is_ok()).await;
     ended.and(closed)
-}
-
-/// Raises the feature level of a standalone server. It needs no agreement, because no other node reads what it writes.
-fn raise_standalone_level(data_dir: &DataDir, level: Level) -> Result<(), datadir::DataDirError> {
-    datadir::require_level(data_dir.path(), level).map(|()| level.enforce())
 }
 
 struct Loading {

@@ -64,10 +64,10 @@ impl Mailbox {
         Arc::default()
     }
 
-    /// Creates a mailbox for a batch that arrived on a bus connection. With a relay, it collects entries for the
+    /// Creates a mailbox for a batch that arrived on a bus connection. It collects entries for the
     /// command logs of the client's node.
-    pub fn of_connection(has_ended: Arc<watch::Sender<bool>>, has_relay: bool) -> Arc<Self> {
-        Arc::new(Self { relay: has_relay.then(OnceLock::new), sender_has_left: Some(has_ended), ..Self::default() })
+    pub fn of_connection(has_ended: Arc<watch::Sender<bool>>) -> Arc<Self> {
+        Arc::new(Self { relay: Some(OnceLock::new()), sender_has_left: Some(has_ended), ..Self::default() })
     }
 
     /// Returns whether the node that sent the batch has stopped waiting for it.

@@ -54,7 +54,6 @@ impl Shard {
         if !self.is_replicated() {
             return Some(self.replica());
         }
-        self.stats.read_batches.add(1);
         if self.reads.busy.load(Relaxed) { None } else { self.try_lock_for_read() }
     }
 

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use super::Store;
-use crate::level::Level;
 use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions};
 use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
@@ -96,9 +95,6 @@ impl Store {
     pub(crate) fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
         self.lsm.as_ref()?.reclaim_job(fill)
     }
-
-    /// Has no effect: the engines write the same row formats at every level.
-    pub(crate) fn set_row_level(&mut self, _level: Level) {}
 
     /// Estimates the size of `count` elements of the collection at a key. Returns 0 if the key is in memory.
     pub(crate) fn bytes_of_elements(&self, at: Address<'_>, count: u64, samples: usize) -> u64 {

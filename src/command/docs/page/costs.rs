@@ -129,7 +129,6 @@ fn measure(engine: EngineKind, elements: usize, measured: &[String]) -> Vec<[usi
     let options = RowOptions { durable: false, overlay_rows: Some(1), ..RowOptions::default() };
     let mut store = Store::open(directory.path(), rules, &EncodingSettings::default(), &options).unwrap();
     store.begin_entry(1, 1);
-    store.set_row_level(Level::OF_BUILD);
     let fill = (1..=elements).flat_map(|number| requests(&FILL.replace('#', &number.to_string())));
     let string = format!("SET string {}", "x".repeat(elements * STRING_BYTES_PER_ELEMENT));
     for request in requests(SET_UP).into_iter().chain(fill).chain([string]) {

@@ -29,6 +29,7 @@ pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
         cluster: CLUSTER,
         tls: None,
         secrets: Default::default(),
+        may_be_outdated: false,
     })?;
     for other in (1..=world.nodes).filter(|other| *other != id) {
         bus.set_address(NodeId(other), &address(other));

@@ -25,19 +25,7 @@ const HELP: &[(&str, &str)] = &[
     ("MIGRATIONS [DIGEST (0|1)]", "Show the slots of each replica, or compare digests at each hand-over of slots."),
     ("OBJECT <key>", "Show low-level information about a key and its value."),
     ("PANIC", "Panic in the middle of the reply, which closes this connection."),
-    (
-        "PLANT (ACKNOWLEDGE-BEFORE-COMMIT|READ-WITHOUT-LEASE|PANIC-IN-READS|PROPOSER-PANICS)",
-        "Inject a bug that makes this node lose data or fail until it restarts. For testing only.",
-    ),
-    (
-        "PLANT (SWEEP-PAST-LOCK|GUARD-WITHOUT-WATCHES|VALIDATE-IGNORES-LOCKS|NO-WAKE-AFTER-UNLOCK|UNSYNCED-PREPARE)",
-        "Inject a bug into this node's part in transactions across shards. For testing only.",
-    ),
-    ("PLANT FIRST-RUN-COUNTS", "Inject a bug into this node's scripts across shards. For testing only."),
-    (
-        "PLANT (TAKE-EARLY|TAKE-BACK-ON-TIMEOUT|TAKE-BACK-ON-NO)",
-        "Inject a bug into the slot hand-over. For testing only.",
-    ),
+    ("PLANT <bug> [<key>]", "Inject a bug that a test must find. Only in a build with debug assertions."),
     (
         "POPULATE <count> [<prefix>] [<size>]",
         "Create string keys named <prefix>:<number>. Existing keys are not overwritten.",

@@ -44,12 +44,9 @@ pub(super) struct Images {
 impl Server {
     /// Returns whether saves and `INFO keyspace` include other nodes' shards, for clients that are not redirected.
     pub(in crate::server) fn covers_other_nodes(&self) -> bool {
-        let Some(state) = self.cluster.as_ref().and_then(|node| node.state()) else { return false };
-        match self.settings.word(Setting::ClusterDataScope) {
-            _ if self.settings.word(Setting::ClusterRouting) == "redirect" => false,
-            "auto" => state.began_with_cluster_scope,
-            word => word == "cluster" && crate::level::Level::CLUSTER_SCOPE.is_in_force(),
-        }
+        self.cluster.as_ref().is_some_and(|node| node.state().is_some())
+            && self.settings.word(Setting::ClusterDataScope) == "cluster"
+            && self.settings.word(Setting::ClusterRouting) != "redirect"
     }
 
     /// Returns whether this server should have a complete replica of the shard.

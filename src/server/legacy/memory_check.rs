@@ -1,46 +1,28 @@
 //! The memory check at the first start on data from 0.6.0, whose search indexes used less memory. If the data no longer
-//! fits in `maxmemory`, the start fails before any key is evicted and before the feature level is raised.
+//! fits in `maxmemory`, the start fails before any key is evicted.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::datadir::{self, DataDir, DataDirError};
-use crate::level::Level;
+use crate::datadir;
 use crate::server::state::Server;
 use crate::settings::Setting;
 use crate::stats::budget::slack_bytes;
 
-/// Records a passed check, so that a full cache that `max-feature-level` keeps at the old level is not rejected at a
-/// later start. The file identifies the last start of this build, so a rollback to 0.6.0 invalidates it.
-const CHECKED_FILE: &str = "kvorum-memory-checked";
+/// The marker that repeats the check at every start until it has passed.
+pub(super) const DUE: &str = "kvorum-memory-check";
 /// Estimated HNSW graph memory per vector at the default `M`. Added for the vectors that are not in a graph yet.
 const LINK_BYTES_PER_VECTOR: u64 = 160;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The check waits for the vector graphs for as long as they make progress within this interval.
 const LINKING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns whether the previous start may have been by 0.6.0. If not, updates [`CHECKED_FILE`], provided that the
-/// directory or this process is still at the feature level of 0.6.0.
-pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
-    let has_old_level = datadir::level(data_dir.path())? == Some(Level::SEARCH);
-    if has_old_level && data_dir.read(CHECKED_FILE)?.is_none_or(|mark| Some(mark) != data_dir.previous_start_mark) {
-        return Ok(true);
-    }
-    if has_old_level || Level::newest() == Level::SEARCH {
-        record_check(data_dir);
-    }
-    Ok(false)
-}
-
-fn record_check(data_dir: &DataDir) {
-    let mark = data_dir.start_mark().unwrap_or_default();
-    if let Err(error) = crate::runtime::block_in_place(|| data_dir.update(CHECKED_FILE, &mark)) {
-        tracing::warn!(%error, "cannot record the memory check; the next start may repeat it");
-    }
+pub(in crate::server) fn is_due(server: &Server) -> bool {
+    datadir::has_marker(server.data_dir.path(), DUE)
 }
 
 /// If indexes could cause evictions, waits for their build and checks that they fit. Call before the evictor starts.
-pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
+pub(in crate::server) async fn run(server: &Server) -> anyhow::Result<()> {
     if could_evict_for_indexes(server) {
         tracing::info!(
             "building the search indexes of 0.6.0 to check that they fit maxmemory; clients wait, and a cluster's majority must be up"
@@ -64,13 +46,11 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
         anyhow::ensure!(
             used_bytes + slack_bytes <= max_bytes || index_bytes <= slack_bytes,
             "search indexes take more memory than in 0.6.0, and this upgrade would evict keys or refuse writes: {used_bytes} bytes are in \
-             use, and maxmemory is {max_bytes}. Start with maxmemory {}mb or more. Nothing was evicted, and 0.6.0 can still \
-             open the data",
+             use, and maxmemory is {max_bytes}. Start with maxmemory {}mb or more. Nothing was evicted",
             (used_bytes + used_bytes / 20).div_ceil(1 << 20) + 1
         );
     }
-    record_check(&server.data_dir);
-    Ok(())
+    Ok(crate::runtime::block_in_place(|| datadir::set_marker(server.data_dir.path(), DUE, false))?)
 }
 
 /// Waits for as long as the vector graphs make progress. Returns the number of vectors that are still not linked.
