@@ -126,7 +126,7 @@ test-system: setup build ## the system tests, except the slow ones, on the relea
 	$(QUEUE) $(SYSTEM_TESTS) -m "not slow" $(ARGS)
 test-slow: setup build release-build ## the system tests that CI leaves out
 	$(PYTEST) $(SYSTEM_TESTS) -m slow $(ARGS)
-upgrade: setup build release-build ## upgrade a loaded cluster node by node from the real binary of each of RELEASES
+upgrade: setup build release-build ## upgrade a loaded cluster from the real binaries of the releases
 	$(PYTEST) tests/system/test_upgrade.py $(ARGS)
 release-build: setup-build
 	for commit in $(RELEASES); do scripts/build-release $$commit $(CACHE)/releases/$$commit/kvorum; done

@@ -41,7 +41,7 @@ local seen, order = {}, {}
 for i = 1, 9 do seen[string.rep('x', 100) .. i .. string.rep('y', 100)] = i end
 for _, i in pairs(seen) do order[#order + 1] = i end
 return redis.call('rpush', KEYS[1], table.concat(order, ' '), 19.99)"""
-# The steps that it gets change at level 5. From level 9 its writes are undone.
+# Its writes stay up to level 8, and are undone from level 9.
 ENDLESS = "while true do redis.call('incr', KEYS[1]) for _ = 1, 5000 do end end"
 # By the name of the key: the first level, the write and the read. `@` stands for the key, and `%` for the stage.
 KEYS = {

@@ -2,12 +2,34 @@
 
 import pytest
 from backups import kvorum
-from corpus import ACCOUNTS, KEY_FILE, SETTINGS, VARIANTS, YEAR_9999_MS, fixture, open_server, replay, search_state, state, unpack
+from corpus import (
+    ACCOUNTS,
+    KEY_FILE,
+    SCRIPTS_LEVEL,
+    SETTINGS,
+    VARIANTS,
+    YEAR_9999_MS,
+    fixture,
+    open_server,
+    replay,
+    search_state,
+    state,
+    unpack,
+)
 from corpus_search import NODE_SETTINGS, TAG_PREFIXES, slots
 from harness import ENGINES
 
 # The variants that each released level has.
-CORPORA = {4: (*ENGINES, "mixed"), 5: (*ENGINES, "mixed", "shards"), 6: VARIANTS, 7: VARIANTS, 8: VARIANTS}
+CORPORA = {
+    1: ENGINES,
+    2: ENGINES,
+    3: ENGINES,
+    4: (*ENGINES, "mixed"),
+    5: (*ENGINES, "mixed", "shards"),
+    6: VARIANTS,
+    7: VARIANTS,
+    8: VARIANTS,
+}
 ARCHIVED_LEVELS = [level for level, variants in CORPORA.items() if "shards" in variants]
 SEARCH_LEVELS = [level for level, variants in CORPORA.items() if "search" in variants]
 
@@ -24,6 +46,13 @@ def assert_same_state(found, expected):
 def test_replay_gives_the_released_state(tmp_path, level, variant):
     expected = unpack(fixture(level, variant), tmp_path)
     assert_same_state(replay(tmp_path, variant), expected)
+
+
+def test_the_first_users_and_functions_are_kept(tmp_path):
+    unpack(fixture(SCRIPTS_LEVEL, "hash"), tmp_path)
+    with open_server(tmp_path / "data", "hash") as server:
+        assert server.call("FCALL", "call", 0, "ECHO", "library") == b"library"
+        assert server.call("AUTH", "reader", "secret") == "OK"
 
 
 @pytest.mark.parametrize(("mark", "target_engine"), [("log", "btree"), ("image", "lsm"), ("unsettled", "hash")])
