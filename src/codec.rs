@@ -13,9 +13,9 @@ use bincode::de::read::SliceReader;
 
 pub use bincode::de::Decoder;
 pub(crate) use bincode::de::{BorrowDecode, BorrowDecoder};
-pub use bincode::enc::Encoder;
-pub use bincode::error::{DecodeError as DecodeValueError, EncodeError};
-pub use bincode::{Decode, Encode, impl_borrow_decode};
+pub(crate) use bincode::enc::Encoder;
+pub(crate) use bincode::error::{DecodeError as DecodeValueError, EncodeError};
+pub(crate) use bincode::{Decode, Encode, impl_borrow_decode};
 pub use reader::DecodeError;
 pub(crate) use reader::{Reader, VARINT_MAX_BYTES, push_sized, push_varint, read_varint, varint_bytes, write_varint};
 
@@ -32,7 +32,7 @@ const SHORT_MEMORY_MAX_BYTES: usize = 64 * SHORT_BYTES;
 const MEMORY_MAX_BYTES: usize = 512 * 1024 * 1024;
 
 /// Encodes a value. This cannot fail for the types that kvorum uses.
-pub fn encode<T: Encode>(value: &T) -> io::Result<Vec<u8>> {
+pub(crate) fn encode<T: Encode>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = vec![VERSION];
     bytes.extend(bincode::encode_to_vec(value, CONFIGURATION).map_err(io::Error::other)?);
     Ok(bytes)
@@ -47,7 +47,7 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
 }
 
 /// Decodes a value of any size. Use only for bytes that a node has encoded, from the bus or with a valid checksum.
-pub fn decode_large<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
+pub(crate) fn decode_large<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     if bytes.len() > 1 + MEMORY_MAX_BYTES / 64 { decode_within(bytes, usize::MAX) } else { decode(bytes) }
 }
 

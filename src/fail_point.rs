@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 /// A step in a membership change, a slot migration, a conversion to a cluster or a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailPoint {
+pub(crate) enum FailPoint {
     /// A joining node has accepted the coordinator's invitation, but is not in the metadata yet.
     NodeInvited,
     /// A replica move has been started or aborted in the metadata.
@@ -145,14 +145,14 @@ static ARMED: Mutex<[Option<Signal>; NAMES.len()]> = Mutex::new([None; NAMES.len
 
 /// Makes the process send itself `signal` when it next reaches the named fail point. `None` disarms it. Returns false
 /// for an unknown name.
-pub fn arm(name: &str, signal: Option<Signal>) -> bool {
+pub(crate) fn arm(name: &str, signal: Option<Signal>) -> bool {
     let index = NAMES.iter().position(|(known, _)| known.eq_ignore_ascii_case(name));
     index.inspect(|&index| ARMED.lock()[index] = signal).is_some()
 }
 
 impl FailPoint {
     /// Sends the signal, if the fail point is armed.
-    pub fn reach(self) {
+    pub(crate) fn reach(self) {
         let index = NAMES.iter().position(|(_, point)| *point == self).expect("every fail point has a name");
         let Some(signal) = ARMED.lock()[index].take() else { return };
         tracing::error!("fail point {}", NAMES[index].0);
@@ -175,19 +175,19 @@ static WANTS_READ: AtomicBool = AtomicBool::new(false);
 static READ_RELEASED: Condvar = Condvar::new();
 
 /// Releases the blocked read, if any. With a `name`, makes the next read of that key or member block.
-pub fn hold_read(name: Option<&[u8]>) {
+pub(crate) fn hold_read(name: Option<&[u8]>) {
     *HELD_READ.lock() = name.map_or(HeldRead::None, |name| HeldRead::Wanted(name.to_vec()));
     WANTS_READ.store(name.is_some(), Relaxed);
     READ_RELEASED.notify_all();
 }
 
-pub fn holds_read() -> bool {
+pub(crate) fn holds_read() -> bool {
     matches!(*HELD_READ.lock(), HeldRead::Held)
 }
 
 /// Blocks if `hold_read` has selected this row. Called when an engine looks up a row in its files.
 #[inline]
-pub fn reach_read(row: &[u8]) {
+pub(crate) fn reach_read(row: &[u8]) {
     if WANTS_READ.load(Relaxed) {
         wait_if_wanted(row);
     }

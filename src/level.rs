@@ -39,33 +39,33 @@ impl Level {
     /// Slots migrate between shards, so an entry can have guards.
     pub const SLOTS: Self = Self(4);
     /// Scripts hash whole strings, reuse freed memory and are charged for measured work.
-    pub const INTEGRITY: Self = Self(5);
+    pub(crate) const INTEGRITY: Self = Self(5);
     /// Commands and scripts behave as in Redis 8, not as in Redis 7.0.
-    pub const REDIS_8: Self = Self(5);
+    pub(crate) const REDIS_8: Self = Self(5);
     /// Transactions span shards: slots are locked in the log.
-    pub const TRANSACTIONS: Self = Self(5);
+    pub(crate) const TRANSACTIONS: Self = Self(5);
     /// JSON arithmetic is exact above 2^63, and JSON.GET rejects FORMAT.
-    pub const JSON_UNSIGNED: Self = Self(6);
+    pub(crate) const JSON_UNSIGNED: Self = Self(6);
     /// On a server with one shard, scripts and MULTI blocks that span storage engines run as cross-shard transactions.
-    pub const ENGINE_TRANSACTIONS: Self = Self(6);
+    pub(crate) const ENGINE_TRANSACTIONS: Self = Self(6);
     /// A hash whose fields have all expired is absent, even before a sweep removes it.
-    pub const EXPIRED_HASHES: Self = Self(6);
+    pub(crate) const EXPIRED_HASHES: Self = Self(6);
     /// SCAN's cursors have at most 14 digits.
-    pub const SCAN_CURSORS: Self = Self(6);
+    pub(crate) const SCAN_CURSORS: Self = Self(6);
     /// A no-op LTRIM or HGETEX affects WATCH as in Redis.
-    pub const NO_OP_WRITES: Self = Self(6);
+    pub(crate) const NO_OP_WRITES: Self = Self(6);
     /// A repetition such as `a{9}` in a JSON filter's regex counts against the work limit only for its active copies.
-    pub const JSON_REPETITIONS: Self = Self(6);
+    pub(crate) const JSON_REPETITIONS: Self = Self(6);
     /// Scripts within one millisecond get different replies from TIME.
-    pub const SCRIPT_MICROSECONDS: Self = Self(6);
+    pub(crate) const SCRIPT_MICROSECONDS: Self = Self(6);
     /// An entry serves its blocked clients after each command batch and each commit.
-    pub const ORDER: Self = Self(6);
+    pub(crate) const ORDER: Self = Self(6);
     /// The first level with search indexes, which took less memory then.
     pub const SEARCH: Self = Self(6);
     /// JSON.DEBUG MEMORY counts arrays of numbers as packed.
-    pub const PACKED_ARRAYS: Self = Self(6);
+    pub(crate) const PACKED_ARRAYS: Self = Self(6);
     /// Bloom filters can have Valkey's layout.
-    pub const VALKEY_FILTERS: Self = Self(6);
+    pub(crate) const VALKEY_FILTERS: Self = Self(6);
     /// The metadata has the encoding settings, like all other cluster-wide settings.
     pub(crate) const SHARED_ENCODINGS: Self = Self(8);
     /// On the B+ tree, SCAN visits only the keys that have its MATCH pattern's prefix, in key order.
@@ -114,9 +114,9 @@ impl Level {
 
 impl Level {
     /// The oldest level that this build writes and speaks. Earlier levels occur only in stored data.
-    pub const LAST_RELEASE: Self = Self(8);
+    pub(crate) const LAST_RELEASE: Self = Self(8);
     /// The newest level that this build implements. It may still change; all earlier levels are released.
-    pub const OF_BUILD: Self = Self(9);
+    pub(crate) const OF_BUILD: Self = Self(9);
 
     /// Returns the newest level that this process supports.
     pub fn newest() -> Self {
@@ -130,19 +130,19 @@ impl Level {
 
     /// Returns the highest level that this process may use now.
     #[inline]
-    pub fn in_force() -> Self {
+    pub(crate) fn in_force() -> Self {
         Self(IN_FORCE.load(Relaxed))
     }
 
     /// Returns whether this level's features may be used now.
     #[inline]
-    pub fn is_in_force(self) -> bool {
+    pub(crate) fn is_in_force(self) -> bool {
         debug_assert!(self > Self::LAST_RELEASE, "level {self} is always in force");
         self <= Self::in_force()
     }
 
     /// Raises the level in force to at least this level.
-    pub fn enforce(self) {
+    pub(crate) fn enforce(self) {
         assert!(self <= Self::newest(), "this build does not know level {self}");
         IN_FORCE.fetch_max(self.0, Relaxed);
     }

@@ -37,23 +37,23 @@
 // Computing a future's layout recurses through everything that it awaits, down to the channels inside the Raft library.
 #![recursion_limit = "256"]
 
-pub mod acl;
+mod acl;
 pub mod backup;
-pub mod bus;
-pub mod certificates;
+mod bus;
+mod certificates;
 pub mod cli;
 pub mod clock;
 pub mod cluster;
 pub mod codec;
 pub mod command;
-pub mod datadir;
-pub mod disk;
-pub mod fail_point;
+mod datadir;
+mod disk;
+mod fail_point;
 pub mod level;
-pub mod limits;
-pub mod metrics;
+mod limits;
+mod metrics;
 mod ordered;
-pub mod pubsub;
+mod pubsub;
 pub mod raft;
 pub mod resp;
 pub mod runtime;
@@ -62,7 +62,7 @@ pub mod search;
 pub mod server;
 pub mod settings;
 pub mod shard;
-pub mod stats;
+mod stats;
 pub mod storage;
 pub mod types;
 

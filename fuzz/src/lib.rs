@@ -7,6 +7,8 @@
 //! RUSTC_BOOTSTRAP=1 cargo fuzz run request_parser -- -max_total_time=600
 //! ```
 
+#![allow(dead_code, unused_imports, reason = "much of these layers is used only by the higher ones")]
+
 #[path = "../../src/bus/mod.rs"]
 pub mod bus;
 #[path = "../../src/certificates/mod.rs"]
@@ -25,12 +27,10 @@ pub mod configuration;
 pub mod disk;
 #[path = "../../src/fail_point.rs"]
 pub mod fail_point;
-#[allow(dead_code, reason = "only higher layers use some levels")]
 #[path = "../../src/level.rs"]
 pub mod level;
 #[path = "../../src/limits.rs"]
 pub mod limits;
-#[allow(dead_code, reason = "only higher layers use some methods")]
 #[path = "../../src/ordered/mod.rs"]
 mod ordered;
 #[path = "../../src/raft/mod.rs"]
@@ -39,7 +39,6 @@ pub mod raft;
 pub mod resp;
 #[path = "../../src/runtime/mod.rs"]
 pub mod runtime;
-#[allow(dead_code, unused_imports, reason = "only the parsers are called")]
 #[path = "../../src/search/mod.rs"]
 pub mod search;
 /// Whole values and their formats, without the engines.

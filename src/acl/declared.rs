@@ -11,29 +11,29 @@ use crate::codec::{Decode, Encode};
 
 /// The values of `requirepass`, and of `users` or the ACL file, with hashes in place of passwords.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Declared {
+pub(crate) struct Declared {
     /// The canonical line of each user that the configuration names.
     lines: Vec<u8>,
     requirepass: Option<String>,
 }
 
 impl Declared {
-    pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
+    pub(crate) fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
         let mut declared = Self { lines: Users::parse_named(text, channels)?.text(), requirepass: None };
         declared.set_requirepass(requirepass);
         Ok(declared)
     }
 
-    pub fn set_requirepass(&mut self, password: &str) {
+    pub(crate) fn set_requirepass(&mut self, password: &str) {
         self.requirepass = (!password.is_empty()).then(|| hash_of(password.as_bytes()));
     }
 
     /// Replaces the named users by those of `other`, and keeps `requirepass`.
-    pub fn copy_lines(&mut self, other: &Self) {
+    pub(crate) fn copy_lines(&mut self, other: &Self) {
         self.lines.clone_from(&other.lines);
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.lines.is_empty() && self.requirepass.is_none()
     }
 
@@ -42,7 +42,7 @@ impl Declared {
     }
 
     /// Returns the declared users. `requirepass` applies unless a line gives the default user other passwords.
-    pub fn users(&self) -> Result<Users, AclError> {
+    pub(crate) fn users(&self) -> Result<Users, AclError> {
         let mut users = Users::parse(&self.lines, Channels::None, "")?;
         if let Some(hash) = self.requirepass.as_ref().filter(|_| users.default_user().is_nopass()) {
             users.edit_default(|default| default.set_hashes(vec![hash.clone()]));
@@ -51,7 +51,7 @@ impl Declared {
     }
 
     /// Returns the users for ACL LOAD. A file that lacks the default user leaves its current passwords alone.
-    pub fn loaded_over(&self, current: &Users) -> Result<Users, AclError> {
+    pub(crate) fn loaded_over(&self, current: &Users) -> Result<Users, AclError> {
         let mut users = self.users()?;
         if self.default_line()?.is_none() {
             users.edit_default(|default| default.copy_passwords(current.default_user()));
@@ -61,7 +61,7 @@ impl Declared {
 
     /// Returns whether the default user's line rejects `requirepass`, and comparing both with the previous
     /// configuration does not show which one the operator means.
-    pub fn is_ambiguous(&self, previous: Option<&Self>) -> Result<bool, AclError> {
+    pub(crate) fn is_ambiguous(&self, previous: Option<&Self>) -> Result<bool, AclError> {
         let (Some(hash), users) = (&self.requirepass, self.users()?) else { return Ok(false) };
         let default = users.default_user();
         if default.is_enabled() && default.hashes().contains(hash) {
@@ -74,7 +74,7 @@ impl Declared {
 
     /// Applies the changes since the `previous` configuration to `users`. `revoked` holds the revocations since that
     /// configuration was read: the file may have been edited before them, so they win.
-    pub fn apply(&self, previous: &Self, revoked: &Revoked, users: &mut Users) -> Result<(), AclError> {
+    pub(crate) fn apply(&self, previous: &Self, revoked: &Revoked, users: &mut Users) -> Result<(), AclError> {
         let (old, new) = (previous.users()?, self.users()?);
         if let Some(hash) = &self.requirepass {
             let has_hash = |users: &Users| users.default_user().hashes().contains(hash);
@@ -102,7 +102,12 @@ impl Declared {
 
     /// Like `apply`, for the users of a whole cluster. One node that lacks a part of its configuration must not open
     /// the cluster, so only commands lift the protection of the default user.
-    pub fn apply_to_cluster(&self, previous: &Self, revoked: &Revoked, users: &mut Users) -> Result<(), AclError> {
+    pub(crate) fn apply_to_cluster(
+        &self,
+        previous: &Self,
+        revoked: &Revoked,
+        users: &mut Users,
+    ) -> Result<(), AclError> {
         let before = users.clone();
         self.apply(previous, revoked, users)?;
         if users.is_open() && (!before.is_open() || self.default_line()?.is_none()) {
@@ -113,7 +118,7 @@ impl Declared {
 
     /// Returns a user whose password this configuration has replaced, but for whom `users` still accepts the one of the
     /// `previous` configuration. Commands or other nodes have then set the new password and gone back.
-    pub fn unapplied_replacement(&self, previous: &Self, users: &Users) -> Result<Option<Vec<u8>>, AclError> {
+    pub(crate) fn unapplied_replacement(&self, previous: &Self, users: &Users) -> Result<Option<Vec<u8>>, AclError> {
         let (old, new) = (previous.users()?, self.users()?);
         let keeps_old = |name: &Vec<u8>| {
             let [old, new, current] = [&old, &new, users].map(|it| it.get(name).map_or(&[][..], |user| user.hashes()));
@@ -125,7 +130,7 @@ impl Declared {
 
     /// Returns the names of the users that have a declared password which `users` does not accept, and which is not
     /// in `revoked`.
-    pub fn rejected_by(&self, users: &Users, revoked: &Revoked) -> Result<Vec<Vec<u8>>, AclError> {
+    pub(crate) fn rejected_by(&self, users: &Users, revoked: &Revoked) -> Result<Vec<Vec<u8>>, AclError> {
         let is_rejected = |name: &[u8], hash: &String| {
             !users.get(name).is_some_and(|user| user.hashes().contains(hash))
                 && !revoked.contains(name, Grant::Password(hash))

@@ -3,7 +3,7 @@
 use crate::limits::ACL_LOG_TEXT_MAX_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// The user is unknown or disabled, or the password is wrong.
     Auth,
     Command,
@@ -18,7 +18,7 @@ pub enum Reason {
 
 impl Reason {
     /// Returns the reason's name in ACL LOG.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Auth => "auth",
             Self::Command => "command",
@@ -31,18 +31,18 @@ impl Reason {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    pub reason: Reason,
+    pub(crate) reason: Reason,
     /// The command, database, key or channel, truncated if it is long.
-    pub object: Vec<u8>,
+    pub(crate) object: Vec<u8>,
 }
 
 impl Denial {
-    pub fn new(reason: Reason, object: &[u8]) -> Self {
+    pub(crate) fn new(reason: Reason, object: &[u8]) -> Self {
         Self { reason, object: object[..object.len().min(ACL_LOG_TEXT_MAX_BYTES)].to_vec() }
     }
 
     /// Returns the error for the client, including its code.
-    pub fn error(&self, user: &[u8]) -> String {
+    pub(crate) fn error(&self, user: &[u8]) -> String {
         let code = match self.reason {
             Reason::Auth => "WRONGPASS",
             Reason::SortBy | Reason::SortGet => "ERR",
@@ -52,7 +52,7 @@ impl Denial {
     }
 
     /// Returns the error without its code.
-    pub fn message(&self, user: &[u8]) -> String {
+    pub(crate) fn message(&self, user: &[u8]) -> String {
         match self.reason {
             Reason::Database => "No permissions to access database".to_owned(),
             Reason::Key => "No permissions to access a key".to_owned(),
@@ -62,7 +62,7 @@ impl Denial {
     }
 
     /// Returns the reply to ACL DRYRUN, which names the object.
-    pub fn explanation(&self, user: &[u8]) -> String {
+    pub(crate) fn explanation(&self, user: &[u8]) -> String {
         let (user, object) = (String::from_utf8_lossy(user), String::from_utf8_lossy(&self.object));
         match self.reason {
             Reason::Auth => "invalid username-password pair or user is disabled.".to_owned(),

@@ -12,14 +12,14 @@ const GROUPING_ENTRIES: usize = 10;
 const GROUPING_MS: i64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Context {
+pub(crate) enum Context {
     TopLevel,
     Multi,
     Lua,
 }
 
 impl Context {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::TopLevel => "toplevel",
             Self::Multi => "multi",
@@ -30,29 +30,29 @@ impl Context {
 
 /// One or more equal denials.
 #[derive(Clone, Debug)]
-pub struct LogEntry {
-    pub id: i64,
-    pub count: i64,
-    pub denial: Denial,
-    pub context: Context,
-    pub user: Vec<u8>,
+pub(crate) struct LogEntry {
+    pub(crate) id: i64,
+    pub(crate) count: i64,
+    pub(crate) denial: Denial,
+    pub(crate) context: Context,
+    pub(crate) user: Vec<u8>,
     /// The most recent client, in the format of CLIENT INFO.
-    pub client: String,
+    pub(crate) client: String,
     /// The time of the first denial.
-    pub created: UnixMs,
+    pub(crate) created: UnixMs,
     /// The time of the last denial.
-    pub updated: UnixMs,
+    pub(crate) updated: UnixMs,
 }
 
 #[derive(Default)]
-pub struct DenialLog {
+pub(crate) struct DenialLog {
     /// Newest first.
     entries: VecDeque<LogEntry>,
     next_id: i64,
 }
 
 impl DenialLog {
-    pub fn add(&mut self, denial: &Denial, context: Context, user: &[u8], client: &str, now: UnixMs) {
+    pub(crate) fn add(&mut self, denial: &Denial, context: Context, user: &[u8], client: &str, now: UnixMs) {
         let user = user[..user.len().min(ACL_LOG_TEXT_MAX_BYTES)].to_vec();
         let client = client[..client.floor_char_boundary(ACL_LOG_TEXT_MAX_BYTES)].to_owned();
         let equal = self.entries.iter().take(GROUPING_ENTRIES).position(|entry| {
@@ -70,12 +70,12 @@ impl DenialLog {
         self.entries.push_front(entry);
     }
 
-    pub fn truncate(&mut self, count: usize) {
+    pub(crate) fn truncate(&mut self, count: usize) {
         self.entries.truncate(count);
     }
 
     /// Returns up to `count` entries, newest first.
-    pub fn newest(&self, count: usize) -> Vec<LogEntry> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<LogEntry> {
         self.entries.iter().take(count).cloned().collect()
     }
 }

@@ -26,15 +26,15 @@ mod selector;
 mod user;
 mod users;
 
-pub use declared::Declared;
-pub use denial::{Denial, Reason};
-pub use log::{Context, DenialLog, LogEntry};
-pub use permissions::Permissions;
-pub use revoked::Revoked;
-pub use rule::{AclError, Channels};
-pub use selector::Selector;
-pub use user::{DEFAULT_USER, User};
-pub use users::Users;
+pub(crate) use declared::Declared;
+pub(crate) use denial::Denial;
+pub(crate) use denial::Reason;
+pub(crate) use log::{Context, DenialLog};
+pub(crate) use permissions::Permissions;
+pub(crate) use revoked::Revoked;
+pub(crate) use rule::{AclError, Channels};
+pub(crate) use user::{DEFAULT_USER, User};
+pub(crate) use users::Users;
 
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use crate::command::{CommandSpec, Flags, find_subcommand};
 use crate::types::Db;
 
 #[derive(Clone)]
-pub struct Permissions {
+pub(crate) struct Permissions {
     /// The first is the root selector, which has the rules that are not in parentheses.
     selectors: Vec<Selector>,
     rules: Vec<u8>,
@@ -29,29 +29,29 @@ impl Permissions {
     }
 
     /// Parses rules, such as those from [`Self::rules`]. Empty rules allow nothing. Password rules are rejected.
-    pub fn parse(rules: &[u8]) -> Result<Self, AclError> {
+    pub(crate) fn parse(rules: &[u8]) -> Result<Self, AclError> {
         let mut selectors = vec![Selector::new(Channels::None)];
         apply_all(words(rules), |rule| apply(&mut selectors, rule, Channels::None))?;
         Ok(Self::new(selectors))
     }
 
     #[inline]
-    pub fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         self.is_unrestricted
     }
 
     /// Returns the canonical text, which is never empty.
-    pub fn rules(&self) -> &[u8] {
+    pub(crate) fn rules(&self) -> &[u8] {
         &self.rules
     }
 
-    pub fn selectors(&self) -> &[Selector] {
+    pub(crate) fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
     /// Checks a request in database `db`. The caller must have checked the arity. A denial names the first missing
     /// permission of the selector that passed the most checks.
-    pub fn check(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> Result<(), Denial> {
+    pub(crate) fn check(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> Result<(), Denial> {
         if self.is_unrestricted || spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
@@ -60,7 +60,7 @@ impl Permissions {
     }
 
     /// Checks that a command may read, and if `write` also write, all keys of database 0 with the given prefixes.
-    pub fn check_prefixes(
+    pub(crate) fn check_prefixes(
         &self,
         spec: &CommandSpec,
         args: &[&[u8]],
@@ -87,7 +87,7 @@ impl Permissions {
     }
 
     /// Returns whether the user may read `key` in all databases. `None` asks about all keys. Ignores command rules.
-    pub fn allows_reading(&self, key: Option<&[u8]>) -> bool {
+    pub(crate) fn allows_reading(&self, key: Option<&[u8]>) -> bool {
         let need = key.map_or(Need::AllKeys(Reason::Key, b"*"), |key| Need::Key(key, Rights::READ));
         self.selectors.iter().any(|selector| selector.grants(Need::AllDatabases) && selector.grants(need))
     }
@@ -98,7 +98,7 @@ impl Permissions {
     }
 
     /// Returns whether a client may stay subscribed to a channel or a pattern.
-    pub fn allows_subscription(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn allows_subscription(&self, name: &[u8], is_pattern: bool) -> bool {
         let need = if is_pattern { Need::ChannelPattern(name) } else { Need::Channel(name) };
         self.selectors.iter().any(|selector| selector.grants(need))
     }

@@ -38,11 +38,11 @@ impl<'u> Grant<'u> {
 
 /// The digests of the most recently revoked grants, oldest first, each with the version of the users that revoked it.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Revoked(Vec<(u64, u64)>);
+pub(crate) struct Revoked(Vec<(u64, u64)>);
 
 impl Revoked {
     /// Records a change of users. A grant that returns is no longer revoked.
-    pub fn note(&mut self, before: &Users, after: &Users, version: u64) {
+    pub(crate) fn note(&mut self, before: &Users, after: &Users, version: u64) {
         let regained = only_in(after, before);
         self.0.retain(|(digest, _)| regained.binary_search(digest).is_err());
         self.0.extend(only_in(before, after).into_iter().map(|digest| (digest, version)));
@@ -50,7 +50,7 @@ impl Revoked {
     }
 
     /// Keeps only the revocations after `version`.
-    pub fn since(mut self, version: u64) -> Self {
+    pub(crate) fn since(mut self, version: u64) -> Self {
         self.0.retain(|&(_, revoked_by)| revoked_by > version);
         self
     }

@@ -21,7 +21,7 @@ pub enum AclError {
 
 /// The channels that a new user or selector may use (`acl-pubsub-default`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Channels {
+pub(crate) enum Channels {
     /// `allchannels`
     All,
     /// `resetchannels`

@@ -50,7 +50,7 @@ impl Pattern {
 }
 
 #[derive(Clone)]
-pub struct Selector {
+pub(crate) struct Selector {
     pub(super) commands: CommandRules,
     keys: Vec<(Pattern, Rights)>,
     channels: Vec<Pattern>,
@@ -158,7 +158,7 @@ impl Selector {
     }
 
     /// Returns the rules by kind, for ACL GETUSER. Databases are listed only if restricted: Redis has no such rule.
-    pub fn fields(&self) -> Vec<(&'static str, Vec<u8>)> {
+    pub(crate) fn fields(&self) -> Vec<(&'static str, Vec<u8>)> {
         let always =
             [("commands", self.commands.text()), ("keys", self.keys_text()), ("channels", self.channels_text())];
         always.into_iter().chain(self.databases_text().map(|text| ("databases", text))).collect()

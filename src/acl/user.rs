@@ -7,10 +7,10 @@ use super::rule::{AclError, Applied, Channels, apply_all, join};
 use super::selector::Selector;
 
 /// The user of a connection that has not authenticated as another.
-pub const DEFAULT_USER: &[u8] = b"default";
+pub(crate) const DEFAULT_USER: &[u8] = b"default";
 
 #[derive(Clone)]
-pub struct User {
+pub(crate) struct User {
     name: Vec<u8>,
     is_enabled: bool,
     /// Whether every password is accepted.
@@ -24,7 +24,7 @@ pub struct User {
 
 impl User {
     /// Creates a disabled user that may run no command.
-    pub fn new(name: &[u8], channels: Channels) -> Self {
+    pub(crate) fn new(name: &[u8], channels: Channels) -> Self {
         let permissions = Permissions::new(vec![Selector::new(channels)]);
         Self {
             name: name.to_vec(),
@@ -106,41 +106,41 @@ impl User {
             && self.hashes.iter().all(|hash| other.hashes.contains(hash))
     }
 
-    pub fn name(&self) -> &[u8] {
+    pub(crate) fn name(&self) -> &[u8] {
         &self.name
     }
 
     #[inline]
-    pub fn permissions(&self) -> &Permissions {
+    pub(crate) fn permissions(&self) -> &Permissions {
         &self.permissions
     }
 
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    pub fn is_nopass(&self) -> bool {
+    pub(crate) fn is_nopass(&self) -> bool {
         self.nopass
     }
 
     /// Returns whether a password is accepted. Each hash is compared in constant time.
-    pub fn has_password(&self, password: &[u8]) -> bool {
+    pub(crate) fn has_password(&self, password: &[u8]) -> bool {
         let given = hash_of(password);
         let difference = |known: &String| known.bytes().zip(given.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b));
         self.nopass || self.hashes.iter().any(|known| std::hint::black_box(difference(known)) == 0)
     }
 
     /// Returns whether this user is enabled, and accepts every password that `before` accepted.
-    pub fn admits_all_of(&self, before: &Self) -> bool {
+    pub(crate) fn admits_all_of(&self, before: &Self) -> bool {
         let keeps_passwords = !before.nopass && before.hashes.iter().all(|hash| self.hashes.contains(hash));
         self.is_enabled && (self.nopass || keeps_passwords)
     }
 
-    pub fn hashes(&self) -> &[String] {
+    pub(crate) fn hashes(&self) -> &[String] {
         &self.hashes
     }
 
-    pub fn flags(&self) -> Vec<&'static str> {
+    pub(crate) fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_enabled { "on" } else { "off" }];
         flags.extend(self.nopass.then_some("nopass"));
         flags.push(if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" });
@@ -148,7 +148,7 @@ impl User {
     }
 
     /// Returns the user's line in an ACL file, without the newline.
-    pub fn line(&self) -> Vec<u8> {
+    pub(crate) fn line(&self) -> Vec<u8> {
         let hashes = join(self.hashes.iter().map(|hash| format!("#{hash}").into()));
         join([
             "user".into(),

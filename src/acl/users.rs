@@ -13,7 +13,7 @@ use super::user::{DEFAULT_USER, User};
 
 /// All users. The default user is always among them.
 #[derive(Clone)]
-pub struct Users(BTreeMap<Vec<u8>, Arc<User>>);
+pub(crate) struct Users(BTreeMap<Vec<u8>, Arc<User>>);
 
 impl Default for Users {
     /// Creates only the default user, with no password and all permissions.
@@ -26,7 +26,7 @@ impl Default for Users {
 
 impl Users {
     /// Parses an ACL file. If it lacks the default user, that user gets all permissions and the password `requirepass`.
-    pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
+    pub(crate) fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
         let mut users = Self::default();
         users.set_default_password(requirepass);
         users.0.extend(Self::parse_named(text, channels)?.0);
@@ -58,36 +58,36 @@ impl Users {
         }
     }
 
-    pub fn text(&self) -> Vec<u8> {
+    pub(crate) fn text(&self) -> Vec<u8> {
         self.all().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
     }
 
-    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.0.get(name)
     }
 
-    pub fn default_user(&self) -> &Arc<User> {
+    pub(crate) fn default_user(&self) -> &Arc<User> {
         &self.0[DEFAULT_USER]
     }
 
     /// Returns whether a connection is authenticated without a password.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.default_user().is_enabled() && self.default_user().is_nopass()
     }
 
     /// Returns whether some access needs a password or a client certificate.
-    pub fn are_protected(&self) -> bool {
+    pub(crate) fn are_protected(&self) -> bool {
         let has_password = |user: &Arc<User>| !user.hashes().is_empty();
         !self.is_open() || (!self.default_user().permissions().is_unrestricted() && self.all().any(has_password))
     }
 
     /// Returns all users, sorted by name.
-    pub fn all(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
+    pub(crate) fn all(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.0.values()
     }
 
     /// Applies rules to a user, creating the user if necessary. An invalid name or rule changes nothing.
-    pub fn set<'r>(
+    pub(crate) fn set<'r>(
         &mut self,
         name: &[u8],
         rules: impl IntoIterator<Item = &'r [u8]>,
@@ -115,18 +115,18 @@ impl Users {
     }
 
     /// Copies a user from another list, if that list has it.
-    pub fn copy_user(&mut self, name: &[u8], from: &Self) {
+    pub(crate) fn copy_user(&mut self, name: &[u8], from: &Self) {
         self.0.extend(from.get(name).map(|user| (name.to_vec(), Arc::clone(user))));
     }
 
     /// Sets the only password of the default user. An empty password means `nopass`.
-    pub fn set_default_password(&mut self, password: &str) {
+    pub(crate) fn set_default_password(&mut self, password: &str) {
         let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
         self.set(DEFAULT_USER, [b"resetpass", rule.as_bytes()], Channels::None).expect("any password is a rule");
     }
 
     /// Deletes users, and returns how many existed. Naming the default user is an error and changes nothing.
-    pub fn delete(&mut self, names: &[Vec<u8>]) -> Result<usize, AclError> {
+    pub(crate) fn delete(&mut self, names: &[Vec<u8>]) -> Result<usize, AclError> {
         if names.iter().any(|name| name == DEFAULT_USER) {
             return Err(AclError::Other("The 'default' user cannot be removed"));
         }

@@ -55,20 +55,20 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
 
 /// The settings for accessing an archive. A directory needs only `keys`.
 #[derive(Clone, Default)]
-pub struct Access {
+pub(crate) struct Access {
     /// The server's `http://` or `https://` URL; `None` for Amazon S3.
-    pub endpoint: Option<String>,
+    pub(crate) endpoint: Option<String>,
     /// The bucket's region; `None` for `us-east-1`.
-    pub region: Option<String>,
+    pub(crate) region: Option<String>,
     /// A PEM file with the CAs to trust instead of the system's.
-    pub ca_file: Option<PathBuf>,
-    pub credentials: Credentials,
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) credentials: Credentials,
     /// The encryption keys for the objects.
-    pub keys: super::keys::Keys,
+    pub(crate) keys: super::keys::Keys,
 }
 
 #[derive(Clone, Default)]
-pub enum Credentials {
+pub(crate) enum Credentials {
     /// No credentials were given, so S3 cannot be used.
     #[default]
     None,

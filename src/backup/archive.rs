@@ -28,7 +28,7 @@ pub(super) struct Trail {
 
 /// A handle to a backup archive. Clones share their connections.
 #[derive(Clone)]
-pub struct Archive {
+pub(crate) struct Archive {
     pub(super) store: Arc<Store>,
     pub(super) trail: Arc<Mutex<Option<(ChainId, Trail)>>>,
     pub(super) newest_renewal: Arc<Mutex<Newest>>,
@@ -42,7 +42,7 @@ impl fmt::Debug for Archive {
 
 impl Archive {
     /// Validates a `file://` or `s3://` URL and the form of the credentials, without sending any request.
-    pub fn open(url: &str, access: &Access) -> Result<Self> {
+    pub(crate) fn open(url: &str, access: &Access) -> Result<Self> {
         Store::open(url, access, Retries::Few).map(Self::of)
     }
 
@@ -52,7 +52,7 @@ impl Archive {
 
     /// Opens an archive for a reader that would have to start over after an error. A first request with few retries
     /// reports a wrong address or credential quickly. Later requests are retried through a short outage.
-    pub async fn connect(url: &str, access: &Access) -> Result<Self> {
+    pub(crate) async fn connect(url: &str, access: &Access) -> Result<Self> {
         if let Err(error @ ArchiveError::Storage { .. }) = Self::open(url, access)?.id().await {
             return Err(error);
         }
@@ -60,17 +60,17 @@ impl Archive {
     }
 
     /// Returns the URL, which contains no credentials.
-    pub fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.store.url
     }
 
     /// Returns the IDs of the configured encryption keys. The first key encrypts new objects.
-    pub fn key_ids(&self) -> Vec<String> {
+    pub(crate) fn key_ids(&self) -> Vec<String> {
         self.store.keys.ids()
     }
 
     /// Returns the archive's ID, or `None` if the `id` object does not exist.
-    pub async fn id(&self) -> Result<Option<ArchiveId>> {
+    pub(crate) async fn id(&self) -> Result<Option<ArchiveId>> {
         self.store.optional(Name::Id).await
     }
 
@@ -84,7 +84,7 @@ impl Archive {
     }
 
     /// Makes all writes and deletions fail after `lease_end`, except for those of the lease itself.
-    pub fn write_until(&self, lease_end: Instant) {
+    pub(crate) fn write_until(&self, lease_end: Instant) {
         *self.store.lease_end.lock() = Some(lease_end);
     }
 
@@ -95,7 +95,7 @@ impl Archive {
     }
 
     /// Sets the archive's ID unless it already has one. Returns the ID that it has afterwards.
-    pub async fn claim(&self, id: ArchiveId) -> Result<ArchiveId> {
+    pub(crate) async fn claim(&self, id: ArchiveId) -> Result<ArchiveId> {
         // Check first, because some servers ignore the condition of a conditional write.
         if let Some(id) = self.id().await? {
             return Ok(id);
@@ -106,24 +106,24 @@ impl Archive {
     }
 
     /// Returns the chains that have objects, in no particular order.
-    pub async fn chains(&self) -> Result<Vec<ChainId>> {
+    pub(crate) async fn chains(&self) -> Result<Vec<ChainId>> {
         self.store.chains().await
     }
 
     /// Stores users, functions and settings. A coordinator repeats this in each term and for each full backup, because
     /// retention and bucket expiry rules delete older copies.
-    pub async fn put_meta(&self, chain: ChainId, now: UnixMs, content: Vec<u8>) -> Result<MetaId> {
+    pub(crate) async fn put_meta(&self, chain: ChainId, now: UnixMs, content: Vec<u8>) -> Result<MetaId> {
         let id = MetaId { time: now, digest: short_digest(&content) };
         self.store.put_bytes(Name::Meta(chain, id), content).await.map(|()| id)
     }
 
     /// Reads what [`Archive::put_meta`] stored.
-    pub async fn meta(&self, chain: ChainId, id: MetaId) -> Result<Vec<u8>> {
+    pub(crate) async fn meta(&self, chain: ChainId, id: MetaId) -> Result<Vec<u8>> {
         Ok(self.store.get(Name::Meta(chain, id)).await?.0)
     }
 
     /// Completes a full backup, after checking that all objects that it needs exist.
-    pub async fn put_manifest(&self, chain: ChainId, manifest: &Manifest) -> Result<()> {
+    pub(crate) async fn put_manifest(&self, chain: ChainId, manifest: &Manifest) -> Result<()> {
         if !manifest.images.keys().eq(manifest.mark.shards.keys()) {
             return Err(ArchiveError::Invalid("a full backup whose images and mark have different shards"));
         }
@@ -155,7 +155,7 @@ impl Archive {
     }
 
     /// Checks that the manifest and the images of a full backup still exist.
-    pub async fn check_full(&self, chain: ChainId, started: UnixMs) -> Result<()> {
+    pub(crate) async fn check_full(&self, chain: ChainId, started: UnixMs) -> Result<()> {
         let manifest: Manifest = self.store.value(Name::Manifest(chain, started)).await?;
         for (shard, index) in manifest.images {
             self.store.require(Name::Image(ImageRef { chain, shard, index })).await?;
@@ -164,7 +164,7 @@ impl Archive {
     }
 
     /// Returns the full backups of a chain, oldest first, skipping those whose encryption key is missing.
-    pub async fn manifests(&self, chain: ChainId) -> Result<Vec<Manifest>> {
+    pub(crate) async fn manifests(&self, chain: ChainId) -> Result<Vec<Manifest>> {
         Ok(self.numbered_manifests(chain, &mut Locked::default()).await?.1)
     }
 
@@ -184,7 +184,7 @@ impl Archive {
     }
 
     /// Records why a chain has ended.
-    pub async fn put_break(&self, chain: ChainId, end: &Break) -> Result<()> {
+    pub(crate) async fn put_break(&self, chain: ChainId, end: &Break) -> Result<()> {
         self.store.put_bytes(Name::Break(chain), encode(end)?).await
     }
 }

@@ -18,46 +18,46 @@ const LABELLED_MAX: usize = 100;
 
 /// An overview of an archive.
 #[derive(Clone, Debug)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     /// `None` if the `id` object is lost.
-    pub id: Option<ArchiveId>,
+    pub(crate) id: Option<ArchiveId>,
     /// Oldest first. Chains without a full backup come last.
-    pub chains: Vec<Chain>,
+    pub(crate) chains: Vec<Chain>,
     pub(super) locked: Locked,
 }
 
 /// The parts of an archive that depend on one encryption key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyNeed {
+pub(crate) struct KeyNeed {
     /// The writer currently encrypts with this key.
-    pub is_current: bool,
+    pub(crate) is_current: bool,
     /// Number of full backups that need the key.
-    pub fulls: usize,
+    pub(crate) fulls: usize,
     /// Number of kept marks (exempt from retention) that need the key.
-    pub kept: usize,
+    pub(crate) kept: usize,
     /// Some segments, marks or metadata need the key.
-    pub has_log: bool,
+    pub(crate) has_log: bool,
 }
 
 /// An overview of a chain.
 #[derive(Clone, Debug)]
-pub struct Chain {
-    pub id: ChainId,
+pub(crate) struct Chain {
+    pub(crate) id: ChainId,
     /// The full backups, oldest first.
-    pub fulls: Vec<Manifest>,
+    pub(crate) fulls: Vec<Manifest>,
     /// The times of the first and last restorable mark.
-    pub restorable: Option<(UnixMs, UnixMs)>,
+    pub(crate) restorable: Option<(UnixMs, UnixMs)>,
     /// When and why the chain broke. `None` if it is intact, even if it has ended because archiving is not continuous.
-    pub broken: Option<Break>,
+    pub(crate) broken: Option<Break>,
     /// The newest restorable marks with a label, oldest first.
-    pub labelled: Vec<Mark>,
+    pub(crate) labelled: Vec<Mark>,
     /// The marks that are exempt from retention.
-    pub kept: Vec<Manifest>,
+    pub(crate) kept: Vec<Manifest>,
 }
 
 impl Catalog {
     /// Returns the time ranges between chains that cannot be restored.
-    pub fn gaps(&self) -> Vec<(UnixMs, UnixMs)> {
+    pub(crate) fn gaps(&self) -> Vec<(UnixMs, UnixMs)> {
         let ranges: Vec<_> = self.chains.iter().filter_map(|chain| chain.restorable).collect();
         ranges.windows(2).map(|pair| (pair[0].1, pair[1].0)).filter(|(from, to)| from < to).collect()
     }
@@ -104,7 +104,7 @@ impl Archive {
     }
 
     /// Returns what depends on each encryption key, by key ID.
-    pub async fn needed_keys(&self, catalog: &Catalog) -> Result<BTreeMap<String, KeyNeed>> {
+    pub(crate) async fn needed_keys(&self, catalog: &Catalog) -> Result<BTreeMap<String, KeyNeed>> {
         let mut needs = BTreeMap::<String, KeyNeed>::new();
         let mut owners = vec![(Name::Id, None)];
         owners.extend(catalog.locked.0.iter().map(|(name, _)| (*name, None)));
@@ -164,7 +164,7 @@ impl Archive {
     }
 
     /// Builds the catalog. It trusts the names of images and segments; [`Archive::verify`] checks their contents.
-    pub async fn catalog(&self) -> Result<Catalog> {
+    pub(crate) async fn catalog(&self) -> Result<Catalog> {
         let mut catalog = self.outline().await?;
         for chain in &mut catalog.chains {
             let newest = match self.newest_mark(chain, Reach::Now).await {

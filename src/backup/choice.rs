@@ -25,11 +25,11 @@ pub enum Target {
 
 /// Narrows what a restore reads.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Scope {
+pub(crate) struct Scope {
     /// Considers only this chain.
-    pub chain: Option<ChainId>,
+    pub(crate) chain: Option<ChainId>,
     /// Users, functions and settings are not needed.
-    pub is_keys_only: bool,
+    pub(crate) is_keys_only: bool,
 }
 
 /// The requested time is ambiguous, and the restore fails, if a second chain has a full backup before that time and a
@@ -47,17 +47,17 @@ pub struct Plan {
     /// One plan for each shard of the mark, in shard order.
     pub shards: Vec<ShardPlan>,
     /// Reasons why the restored state may not be the one that the operator expects.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Archive {
     /// Finds the mark for `target`, and checks that all objects that it needs exist. Adds warnings if the state may
     /// not be the one that the operator expects.
-    pub async fn choose(&self, target: &Target) -> Result<Plan> {
+    pub(crate) async fn choose(&self, target: &Target) -> Result<Plan> {
         self.choose_in(target, Scope::default()).await
     }
 
-    pub async fn choose_in(&self, target: &Target, scope: Scope) -> Result<Plan> {
+    pub(crate) async fn choose_in(&self, target: &Target, scope: Scope) -> Result<Plan> {
         let Catalog { mut chains, locked, .. } = self.outline().await?;
         chains.retain(|chain| scope.chain.is_none_or(|only| only == chain.id));
         if let Some(only) = scope.chain.filter(|_| chains.is_empty()) {

@@ -7,7 +7,7 @@ use crate::types::UnixMs;
 
 /// An error of an archive operation. No message contains a credential.
 #[derive(Debug, thiserror::Error)]
-pub enum ArchiveError {
+pub(crate) enum ArchiveError {
     /// The URL or the access settings are invalid.
     #[error("{0}")]
     Configuration(String),
@@ -43,7 +43,7 @@ pub enum ArchiveError {
 
 impl ArchiveError {
     /// Returns whether an object is missing or corrupt, so that a retry cannot help.
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Damaged { .. })
     }
 

@@ -107,7 +107,7 @@ impl ImageHeader {
 impl Archive {
     /// Uploads the image that `write` produces on a blocking thread, and returns the stored size. `progress` receives
     /// the bytes stored so far.
-    pub async fn put_image(
+    pub(crate) async fn put_image(
         &self,
         chain: ChainId,
         header: ImageHeader,
@@ -146,13 +146,13 @@ impl Archive {
     }
 
     /// Returns the images of a shard, oldest first.
-    pub async fn images(&self, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>> {
+    pub(crate) async fn images(&self, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>> {
         let objects = self.store.list(format!("{chain}/image/{}", shard.0), 0).await?;
         Ok(objects.iter().filter_map(|it| if let Name::Image(image) = it.name { Some(image) } else { None }).collect())
     }
 
     /// Reads and checks only the header of an image.
-    pub async fn image_header(&self, image: ImageRef) -> Result<ImageHeader> {
+    pub(crate) async fn image_header(&self, image: ImageRef) -> Result<ImageHeader> {
         let (store, name) = (&self.store, Name::Image(image));
         let options = GetOptions { range: Some((0..2 * HEADER_MAX_BYTES as u64).into()), ..GetOptions::default() };
         let read = async { store.client().get_opts(&store.path(name), options).await?.bytes().await };
@@ -165,7 +165,7 @@ impl Archive {
 
     /// Downloads an image's body to a file, which is removed on failure. `progress` receives the bytes read and the
     /// total.
-    pub async fn download_image(
+    pub(crate) async fn download_image(
         &self,
         image: ImageRef,
         path: &Path,

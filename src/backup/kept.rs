@@ -39,7 +39,7 @@ impl Manifest {
 
 impl Archive {
     /// Exempts the newest mark with this name from retention.
-    pub async fn keep(&self, name: &str) -> Result<()> {
+    pub(crate) async fn keep(&self, name: &str) -> Result<()> {
         let plan = self.choose(&Target::Named(name.to_owned())).await?;
         let images = plan.shards.iter().map(|it| (it.image.shard, it.image.index)).into_map();
         let kept = Manifest { images, mark: plan.mark, ..plan.manifest };
@@ -47,7 +47,7 @@ impl Archive {
     }
 
     /// Returns the chain that has a kept mark with this name.
-    pub async fn keeper_of(&self, name: &str) -> Result<Option<ChainId>> {
+    pub(crate) async fn keeper_of(&self, name: &str) -> Result<Option<ChainId>> {
         for chain in self.chains().await? {
             match self.store.require(Name::Kept(chain, name_key(name))).await {
                 Err(ArchiveError::Missing(_)) => {}
@@ -58,7 +58,7 @@ impl Archive {
     }
 
     /// Makes a kept mark subject to retention again.
-    pub async fn release(&self, name: &str) -> Result<()> {
+    pub(crate) async fn release(&self, name: &str) -> Result<()> {
         let unknown = || ArchiveError::NoMark(format!("the archive has no kept mark named {name:?}"));
         let chain = self.keeper_of(name).await?.ok_or_else(unknown)?;
         self.store.delete(&chain.to_string(), &[Name::Kept(chain, name_key(name))]).await

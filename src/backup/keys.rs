@@ -24,7 +24,7 @@ const KEY_MIN_BYTES: usize = 32;
 
 /// The operator's keys. The first encrypts new objects; without any, objects are written unencrypted.
 #[derive(Clone, Default)]
-pub struct Keys(Arc<[String]>);
+pub(crate) struct Keys(Arc<[String]>);
 
 /// Encrypts or decrypts the blocks of one object, in order.
 pub(super) struct Cipher {
@@ -44,12 +44,12 @@ pub(super) fn format_key_id(seal: &[u8]) -> String {
 
 impl Keys {
     /// Returns the ID of each key, in order.
-    pub fn ids(&self) -> Vec<String> {
+    pub(crate) fn ids(&self) -> Vec<String> {
         self.0.iter().map(|key| format_key_id(&key_id(key))).collect()
     }
 
     /// Reads a file with one key per line.
-    pub fn read(path: &Path) -> Result<Self> {
+    pub(crate) fn read(path: &Path) -> Result<Self> {
         let refuse = |why: &dyn std::fmt::Display| {
             let advice =
                 "an existing archive needs its own keys; for a new one, create a key with 'openssl rand -hex 32'";

@@ -35,7 +35,7 @@ pub(super) fn label_of(mark: &Mark) -> Result<Option<LabelRef>> {
 impl Archive {
     /// Stores a batch of marks. `reached` is the time of the chain's newest mark that all shards' segments are known to
     /// reach.
-    pub async fn put_marks(&self, chain: ChainId, marks: &[Mark], reached: Option<UnixMs>) -> Result<()> {
+    pub(crate) async fn put_marks(&self, chain: ChainId, marks: &[Mark], reached: Option<UnixMs>) -> Result<()> {
         let times = marks.iter().map(|mark| mark.time);
         let Some((first, last)) = times.clone().min().zip(times.max()) else { return Ok(()) };
         let known = *self.trail.lock();
@@ -54,7 +54,7 @@ impl Archive {
     }
 
     /// Returns the chain's newest mark, unless it is before `from`.
-    pub async fn last_mark_from(&self, chain: ChainId, from: UnixMs) -> Result<Option<Mark>> {
+    pub(crate) async fn last_mark_from(&self, chain: ChainId, from: UnixMs) -> Result<Option<Mark>> {
         let Some(name) = self.batches(chain, from).await?.pop() else { return Ok(None) };
         Ok(self.batch(chain, name).await?.marks.pop())
     }

@@ -53,19 +53,21 @@ mod tests;
 mod time;
 mod verify;
 
-pub use access::{Access, Credentials};
-pub use archive::Archive;
-pub use catalog::{Catalog, Chain, KeyNeed};
-pub use choice::{Plan, Scope, Target};
-pub use error::ArchiveError;
-pub use keys::Keys;
-pub use meta::{Details, LastFlush, Meta};
-pub use names::{ImageRef, SegmentRef};
-pub use objects::{
-    ArchiveId, Break, ChainId, Entry, EntryId, ImageHeader, Label, Manifest, Mark, MetaId, Origin, Segment, Writer,
+pub(crate) use access::{Access, Credentials};
+pub(crate) use archive::Archive;
+pub(crate) use catalog::{Catalog, Chain, KeyNeed};
+pub(crate) use choice::Scope;
+pub use choice::{Plan, Target};
+pub(crate) use error::ArchiveError;
+pub(crate) use keys::Keys;
+pub(crate) use meta::{Details, LastFlush, Meta};
+pub(crate) use names::ImageRef;
+pub(crate) use objects::{
+    ArchiveId, Break, ChainId, EntryId, ImageHeader, Label, Manifest, Mark, MetaId, Segment, Writer,
 };
+pub use objects::{Entry, Origin};
 pub(crate) use owner::{Owner, TakeOvers};
-pub use retention::{Removed, Window};
-pub use segments::{LogReader, ShardPlan};
-pub use time::utc;
-pub use verify::Verified;
+pub use retention::Removed;
+pub(crate) use retention::Window;
+pub(crate) use segments::ShardPlan;
+pub(crate) use time::utc;

@@ -11,19 +11,19 @@ use crate::codec::{Decode, Encode};
 use crate::types::{LogIndex, ShardId, UnixMs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ImageRef {
-    pub chain: ChainId,
-    pub shard: ShardId,
+pub(crate) struct ImageRef {
+    pub(crate) chain: ChainId,
+    pub(crate) shard: ShardId,
     /// The last log entry that the image includes.
-    pub index: LogIndex,
+    pub(crate) index: LogIndex,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SegmentRef {
-    pub chain: ChainId,
-    pub shard: ShardId,
-    pub last: LogIndex,
-    pub first: LogIndex,
+pub(crate) struct SegmentRef {
+    pub(crate) chain: ChainId,
+    pub(crate) shard: ShardId,
+    pub(crate) last: LogIndex,
+    pub(crate) first: LogIndex,
 }
 
 /// Identifies a batch of marks within its chain.

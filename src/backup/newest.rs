@@ -45,7 +45,7 @@ impl Archive {
     }
 
     /// Returns the `meta` object of the newest mark, in the chain `only` or in the whole archive.
-    pub async fn newest_meta(&self, only: Option<ChainId>) -> Result<Vec<u8>> {
+    pub(crate) async fn newest_meta(&self, only: Option<ChainId>) -> Result<Vec<u8>> {
         let mut catalog = self.outline().await?;
         catalog.chains.retain(|chain| only.is_none_or(|only| only == chain.id));
         // A chain without a full backup has no known position, so it competes by time.
@@ -62,7 +62,7 @@ impl Archive {
     }
 
     /// Returns whether the archive has the chain with this ID, or the full backup with this one.
-    pub async fn has_backups_of(&self, chain: &str, full: UnixMs) -> Result<bool> {
+    pub(crate) async fn has_backups_of(&self, chain: &str, full: UnixMs) -> Result<bool> {
         let chains = self.outline().await?.chains;
         Ok(chains.iter().any(|it| it.id.to_string() == chain || it.fulls.iter().any(|it| it.started == full)))
     }

@@ -14,13 +14,13 @@ pub struct ArchiveId(pub u64);
 
 /// The writer's lease on an archive. It is stored after the ID in the `id` object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Writer {
+pub(crate) struct Writer {
     /// A random number that identifies the writer, from its cluster's metadata.
-    pub token: u64,
+    pub(crate) token: u64,
     /// A new random number for each renewal. A take-over writes 0.
-    pub renewal: u64,
+    pub(crate) renewal: u64,
     /// The writer stops if it cannot renew the lease for this long.
-    pub lease_ms: u64,
+    pub(crate) lease_ms: u64,
 }
 
 /// The random ID of a chain: a stretch of history without a gap.
@@ -31,10 +31,10 @@ pub struct ChainId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EntryId {
     /// The term of the leader that created the entry.
-    pub term: u64,
+    pub(crate) term: u64,
     /// The ID of the leader that created the entry.
-    pub node: u64,
-    pub index: LogIndex,
+    pub(crate) node: u64,
+    pub(crate) index: LogIndex,
 }
 
 /// The build that wrote an object.
@@ -44,23 +44,23 @@ pub struct Origin {
     pub level: u8,
     pub build: String,
     /// The processor architecture, such as `x86_64`.
-    pub architecture: String,
+    pub(crate) architecture: String,
 }
 
 /// The information that a replay needs about a shard, in addition to the body of its snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImageHeader {
-    pub shard: ShardId,
+pub(crate) struct ImageHeader {
+    pub(crate) shard: ShardId,
     /// The last log entry that the image includes.
-    pub last: EntryId,
+    pub(crate) last: EntryId,
     /// The slots that the shard owned before its first entry.
-    pub first_slots: SlotSet,
+    pub(crate) first_slots: SlotSet,
     /// Whether the server is standalone with one shard, or its cluster was converted from such a server.
-    pub one_shard: bool,
-    pub in_cluster: bool,
-    pub databases: u16,
+    pub(crate) one_shard: bool,
+    pub(crate) in_cluster: bool,
+    pub(crate) databases: u16,
     /// The setting `hash-tag-prefixes`. It needs feature level 6, and is stored only if it is not empty.
-    pub tag_prefixes: String,
+    pub(crate) tag_prefixes: String,
 }
 
 /// An applied log entry.
@@ -73,25 +73,25 @@ pub struct Entry {
 
 /// Consecutive log entries of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Segment {
+pub(crate) struct Segment {
     /// The ID of the entry before the first.
-    pub previous: EntryId,
+    pub(crate) previous: EntryId,
     /// The entries in log order. There is at least one.
-    pub entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
 }
 
 /// Identifies a stored copy of the users, functions and settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct MetaId {
+pub(crate) struct MetaId {
     /// The time of the mark for which this copy was stored.
-    pub time: UnixMs,
+    pub(crate) time: UnixMs,
     /// A hash of the content.
-    pub digest: u64,
+    pub(crate) digest: u64,
 }
 
 /// The reason for a mark that is neither periodic nor taken for a full backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Label {
+pub(crate) enum Label {
     /// An operator gave the mark this name.
     Named(String),
     /// A client was about to flush or swap databases.
@@ -101,40 +101,40 @@ pub enum Label {
 /// The log entry that each shard had reached at one instant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Mark {
-    pub time: UnixMs,
+    pub(crate) time: UnixMs,
     /// `None` for a periodic mark, and for the mark of a full backup.
-    pub label: Option<Label>,
+    pub(crate) label: Option<Label>,
     /// Every shard that existed at that instant.
-    pub shards: BTreeMap<ShardId, EntryId>,
+    pub(crate) shards: BTreeMap<ShardId, EntryId>,
     /// The users, functions and settings at that instant.
-    pub meta: MetaId,
+    pub(crate) meta: MetaId,
 }
 
 /// The record that completes a full backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Manifest {
     /// The backup's ID: when it was requested or started, raised to exceed earlier IDs. Part of the manifest's name.
-    pub started: UnixMs,
+    pub(crate) started: UnixMs,
     /// The log index of the image of each shard in `mark`.
-    pub images: BTreeMap<ShardId, LogIndex>,
+    pub(crate) images: BTreeMap<ShardId, LogIndex>,
     /// The stored size of the full backup's images.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// A mark at or after all of the images.
-    pub mark: Mark,
+    pub(crate) mark: Mark,
 }
 
 /// The end of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Break {
+pub(crate) struct Break {
     /// Marks after this time are not restored, unless the chain has a full backup at or after them.
-    pub time: UnixMs,
+    pub(crate) time: UnixMs,
     /// The cause, for operators.
-    pub reason: String,
+    pub(crate) reason: String,
 }
 
 impl Break {
     /// The `reason` used when another copy of the data directory has become the writer without an operator's action.
-    pub const OTHER_WRITER: &str = "a moved, copied or restored data directory took over the archive";
+    pub(crate) const OTHER_WRITER: &str = "a moved, copied or restored data directory took over the archive";
 }
 
 impl fmt::Display for ArchiveId {

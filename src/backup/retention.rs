@@ -20,19 +20,19 @@ const SKEW_MS: i64 = 3_600_000;
 /// Counts of what retention has deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
-    pub fulls: u64,
+    pub(crate) fulls: u64,
     /// Includes the manifests.
     pub objects: u64,
 }
 
 /// How much history stays restorable.
 #[derive(Clone, Copy, Debug)]
-pub struct Window {
+pub(crate) struct Window {
     /// The setting `backup-retention`.
-    pub length: Duration,
+    pub(crate) length: Duration,
     /// The most that one interval between full backups, or since the last, adds to their age. This keeps an outage or a
     /// clock jump from counting in full.
-    pub step_max: Duration,
+    pub(crate) step_max: Duration,
 }
 
 /// Returns how many of the oldest full backups have expired. `times` must be in the order in which the backups were
@@ -96,7 +96,7 @@ impl Floor {
 impl Archive {
     /// Applies retention: keeps the newest full backup that is older than `window`, all later ones, and always the last
     /// two. `current` is the chain being written. A later run completes an interrupted one.
-    pub async fn retain(&self, now: UnixMs, window: Window, current: Option<ChainId>) -> Result<Removed> {
+    pub(crate) async fn retain(&self, now: UnixMs, window: Window, current: Option<ChainId>) -> Result<Removed> {
         let Catalog { chains, locked, .. } = self.outline().await?;
         let start = UnixMs(now.0.saturating_sub(i64::try_from(window.length.as_millis()).unwrap_or(i64::MAX)));
         let times: Vec<_> = chains.iter().flat_map(|chain| &chain.fulls).map(|full| full.mark.time).collect();

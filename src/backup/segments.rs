@@ -29,15 +29,15 @@ type Fetch = tokio::task::JoinHandle<Result<(Segment, Origin)>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardPlan {
     /// The image from which the replay starts.
-    pub image: ImageRef,
+    pub(crate) image: ImageRef,
     /// In order and without a gap, but they may overlap.
-    pub segments: Vec<SegmentRef>,
+    pub(crate) segments: Vec<SegmentRef>,
     /// The last entry to apply.
-    pub end: EntryId,
+    pub(crate) end: EntryId,
 }
 
 /// Reads the entries of a [`ShardPlan`] one segment at a time, and prefetches the following segments.
-pub struct LogReader {
+pub(crate) struct LogReader {
     archive: Archive,
     segments: VecDeque<SegmentRef>,
     fetching: VecDeque<(SegmentRef, Fetch)>,
@@ -101,7 +101,7 @@ pub(super) fn cover(listed: &[SegmentRef], from: LogIndex, to: LogIndex) -> Resu
 
 impl Archive {
     /// Stores a segment and returns its stored size.
-    pub async fn put_segment(&self, chain: ChainId, shard: ShardId, segment: Segment) -> Result<u64> {
+    pub(crate) async fn put_segment(&self, chain: ChainId, shard: ShardId, segment: Segment) -> Result<u64> {
         let first = LogIndex(segment.previous.index.0 + 1);
         let last = segment.entries.last().ok_or(ArchiveError::Invalid("an empty segment"))?.id.index;
         if !segment.entries.iter().map(|entry| entry.id.index.0).eq(first.0..=last.0) {
@@ -112,20 +112,20 @@ impl Archive {
     }
 
     /// Returns a shard's segments that end after the entry `after`, sorted by their last entry.
-    pub async fn segments(&self, chain: ChainId, shard: ShardId, after: LogIndex) -> Result<Vec<SegmentRef>> {
+    pub(crate) async fn segments(&self, chain: ChainId, shard: ShardId, after: LogIndex) -> Result<Vec<SegmentRef>> {
         let objects = self.store.list(format!("{chain}/log/{}", shard.0), after.0.saturating_add(1)).await?;
         Ok(objects.iter().filter_map(|it| if let Name::Segment(it) = it.name { Some(it) } else { None }).collect())
     }
 
     /// Reads and checks a segment.
-    pub async fn segment(&self, segment: SegmentRef) -> Result<(Segment, Origin)> {
+    pub(crate) async fn segment(&self, segment: SegmentRef) -> Result<(Segment, Origin)> {
         let name = Name::Segment(segment);
         let (body, origin) = self.store.get(name).await?;
         Ok((read(segment, &body.into()).map_err(|error| self.store.damaged(name, error))?, origin))
     }
 
     /// Returns the ID of the last entry in a shard's segments.
-    pub async fn log_end(&self, chain: ChainId, shard: ShardId) -> Result<Option<EntryId>> {
+    pub(crate) async fn log_end(&self, chain: ChainId, shard: ShardId) -> Result<Option<EntryId>> {
         // Starting at the newest image usually avoids listing most of the log.
         let hint = self.images(chain, shard).await?.last().map_or(0, |image| image.index.0.saturating_sub(1));
         let mut segments = self.segments(chain, shard, LogIndex(hint)).await?;
@@ -142,7 +142,7 @@ impl Archive {
     }
 
     /// Finds the segments that lead from an image to the entry `end`.
-    pub async fn plan_shard(&self, image: ImageRef, end: EntryId) -> Result<ShardPlan> {
+    pub(crate) async fn plan_shard(&self, image: ImageRef, end: EntryId) -> Result<ShardPlan> {
         if end.index < image.index {
             let image = self.store.url_of(Name::Image(image));
             return Err(ArchiveError::NoMark(format!("the image {image} is later than {end}")));
@@ -154,7 +154,7 @@ impl Archive {
     }
 
     /// Returns a reader for the plan's entries after `from`, which must be the last entry in its image.
-    pub fn log(&self, plan: &ShardPlan, from: EntryId) -> LogReader {
+    pub(crate) fn log(&self, plan: &ShardPlan, from: EntryId) -> LogReader {
         let segments = plan.segments.iter().filter(|segment| segment.last > from.index).copied().collect();
         LogReader {
             archive: self.clone(),
@@ -169,7 +169,7 @@ impl Archive {
 impl LogReader {
     /// Returns the next entries, or `None` after the plan's last. Fails unless the log IDs form one history that ends
     /// at that entry.
-    pub async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let (store, (position, source), end) = (&self.archive.store, self.position, self.end);
         while self.fetching.len() < FETCHES_MAX
             && let Some(segment) = self.segments.pop_front()

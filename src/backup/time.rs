@@ -8,7 +8,7 @@ use crate::types::UnixMs;
 const CYCLE_MS: i64 = 146_097 * 86_400_000;
 
 /// Formats a time in RFC 3339, such as `2026-01-02T03:04:05.678Z`. Also accepts times outside chrono's range.
-pub fn utc(time: UnixMs) -> String {
+pub(crate) fn utc(time: UnixMs) -> String {
     let at = DateTime::from_timestamp_millis(time.0.rem_euclid(CYCLE_MS)).expect("the first cycle is in range");
     let year = i64::from(at.year()) + 400 * time.0.div_euclid(CYCLE_MS);
     let (month, day, hour, minute, second) = (at.month(), at.day(), at.hour(), at.minute(), at.second());

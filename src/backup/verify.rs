@@ -21,15 +21,15 @@ const PROBLEMS_MAX: usize = 100;
 
 /// The result of [`Archive::verify`]. The archive is intact if there are no problems.
 #[derive(Debug, Default)]
-pub struct Verified {
+pub(crate) struct Verified {
     /// Number of objects read.
-    pub objects: u64,
+    pub(crate) objects: u64,
     /// Their total size.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The first `PROBLEMS_MAX` problems.
-    pub problems: Vec<ArchiveError>,
+    pub(crate) problems: Vec<ArchiveError>,
     /// Number of further problems.
-    pub more_problems: u64,
+    pub(crate) more_problems: u64,
 }
 
 impl Verified {
@@ -76,7 +76,7 @@ impl Archive {
     /// Verifies all checksums, and that no object needed for a restore is missing. `progress` receives the bytes read
     /// and the total. Corruption is reported in the result, not as an error. The loss of a manifest or of the newest
     /// batch of marks is not detected.
-    pub async fn verify(&self, progress: impl Fn(u64, u64) + Send + Sync) -> Result<Verified> {
+    pub(crate) async fn verify(&self, progress: impl Fn(u64, u64) + Send + Sync) -> Result<Verified> {
         let mut verified = Verified::default();
         match self.existing_id().await {
             Err(error) if error.is_damage() => verified.note(error),

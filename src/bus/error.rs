@@ -36,7 +36,7 @@ pub enum BusError {
 
 impl BusError {
     /// Returns whether the request was certainly not handled.
-    pub fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         match self {
             BusError::Unreachable(_)
             | BusError::NoAddress(_)

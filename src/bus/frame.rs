@@ -119,25 +119,22 @@ impl OutFrame {
 
 /// A payload, in pieces that are written in sequence without being concatenated.
 #[derive(Clone, Debug, Default)]
-pub struct Body(pub(super) smallvec::SmallVec<[Bytes; 2]>);
+pub(crate) struct Body(pub(super) smallvec::SmallVec<[Bytes; 2]>);
 
 impl Body {
-    pub fn push(&mut self, piece: Bytes) {
+    pub(crate) fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.0.push(piece);
         }
     }
 
-    pub fn pieces(&self) -> impl Iterator<Item = &Bytes> {
+    #[cfg(test)]
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = &Bytes> {
         self.0.iter()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }
 

@@ -56,7 +56,7 @@ const MAGIC: &[u8; 8] = b"kvorumNB";
 /// The maximum payload size of a handshake frame.
 pub(super) const GREETING_MAX_BYTES: usize = 1024;
 /// What to do about a node below the last release's level.
-pub const UPGRADE_ADVICE: &str = "only a cluster that has finished its upgrade to 0.8.0 can be upgraded node by node; \
+pub(crate) const UPGRADE_ADVICE: &str = "only a cluster that has finished its upgrade to 0.8.0 can be upgraded node by node; \
     finish that first, or stop all nodes and start all with the new version";
 /// The TLS channel binding: bytes known only to the two ends of a session. Zeros without TLS.
 pub(super) type Binding = [u8; 32];
@@ -277,7 +277,7 @@ where
 
 /// Returns the feature level in force on the node at `address`, or `None` if no node answers there. Exchanges only the
 /// openings, so the answer is not authenticated by the secret.
-pub async fn level_in_force_at(address: &str, tls: Option<&Tls>) -> Option<Level> {
+pub(crate) async fn level_in_force_at(address: &str, tls: Option<&Tls>) -> Option<Level> {
     let socket = within_step(Socket::connect(address)).await.ok()?;
     let (reader, mut writer) = tokio::io::split(within_step(BusStream::dialled(socket, tls)).await.ok()?);
     // Every build answers an opening whose range includes its own.

@@ -158,7 +158,7 @@ impl Bus {
 
     /// Closes the incoming forwarding connections of nodes that have sent nothing, on any incoming connection, during
     /// the last `calls` calls of this method.
-    pub fn end_forwarding_of_silent_nodes(&self, calls: u32) {
+    pub(crate) fn end_forwarding_of_silent_nodes(&self, calls: u32) {
         let all = self.shared.inbound.lock();
         let heard = all.iter().filter(|it| it.silent_checks.fetch_add(1, Relaxed) < calls);
         let heard: BTreeSet<NodeId> = heard.map(|it| it.node).into_set();

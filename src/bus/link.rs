@@ -429,7 +429,7 @@ impl Link {
 }
 
 /// A future for the response to a request. Dropping it discards the response, but does not cancel the request.
-pub struct PendingCall {
+pub(crate) struct PendingCall {
     receiver: oneshot::Receiver<Reply>,
     link: Weak<Link>,
     request: u64,

@@ -70,16 +70,17 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use error::BusError;
-pub use frame::Body;
-pub use greeting::{UPGRADE_ADVICE, level_in_force_at};
-pub use link::PendingCall;
+pub(crate) use error::BusError;
+pub(crate) use frame::Body;
+pub(crate) use greeting::{UPGRADE_ADVICE, level_in_force_at};
+pub(crate) use link::PendingCall;
 pub(crate) use lobby::Lobby;
-pub use outbox::Urgency;
-pub use secret::Secrets;
-pub use socket::Listener;
-pub use status::PeerStats;
-pub use tls::{Tls, TlsError};
+pub(crate) use outbox::Urgency;
+pub(crate) use secret::Secrets;
+pub(crate) use socket::Listener;
+pub(crate) use tls::Tls;
+#[cfg(test)]
+pub(crate) use tls::TlsError;
 
 use crate::limits::SNAPSHOT_DEFAULT_BYTES_PER_SECOND;
 use crate::ordered::{ColdSort, VecMap};
@@ -105,12 +106,12 @@ pub(crate) mod services {
 }
 
 /// The lowest service number that is not reserved for raft.
-pub const SERVICE_FIRST_FREE: u8 = 32;
+pub(crate) const SERVICE_FIRST_FREE: u8 = 32;
 
 /// A class of messages. Each class has its own connection, so that a snapshot does not delay a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Class {
+pub(crate) enum Class {
     /// Heartbeats, votes, probes and other small, urgent messages.
     Raft = 0,
     /// Forwarded client commands, and most other requests.
@@ -148,7 +149,7 @@ impl Class {
         }
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Class::Raft | Class::Append => "raft",
             Class::Forward | Class::Publish => "forward",
@@ -159,7 +160,7 @@ impl Class {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Target {
+pub(crate) enum Target {
     /// A node, at the address given to [`Bus::set_address`]. The call fails if a different node is at that address.
     Node(NodeId),
     /// Any node that listens at `host:port`.
@@ -182,24 +183,24 @@ impl From<NodeId> for Target {
 }
 
 #[derive(Clone, Debug)]
-pub struct Incoming {
+pub(crate) struct Incoming {
     /// The node ID that the sender claimed in the handshake.
-    pub node: NodeId,
-    pub address: SocketAddr,
+    pub(crate) node: NodeId,
+    pub(crate) address: SocketAddr,
     /// The raft group. Other services may use this field freely.
-    pub group: u32,
+    pub(crate) group: u32,
     /// A slice that keeps the whole read buffer alive, so copy any part that is kept for long.
-    pub payload: Bytes,
+    pub(crate) payload: Bytes,
     /// Becomes true when the connection ends, after which the response cannot be delivered.
-    pub has_ended: Arc<watch::Sender<bool>>,
+    pub(crate) has_ended: Arc<watch::Sender<bool>>,
 }
 
 /// A handler's result: the response payload, or an error message.
-pub type Answer = Result<Body, String>;
-pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub(crate) type Answer = Result<Body, String>;
+pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A service's handler. The call and the first poll of the returned future run on the connection's reader, one request
 /// at a time, so neither may block or take long. The rest runs on a separate task.
-pub type Handler = Arc<dyn Fn(Incoming) -> BoxFuture<Answer> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Incoming) -> BoxFuture<Answer> + Send + Sync>;
 
 #[derive(Clone)]
 struct Service {
@@ -210,17 +211,17 @@ struct Service {
     counts_as_in_flight: bool,
 }
 
-pub struct BusOptions {
-    pub node: NodeId,
-    pub listener: Listener,
+pub(crate) struct BusOptions {
+    pub(crate) node: NodeId,
+    pub(crate) listener: Listener,
     /// The cluster ID, or 0 if the node is not in a cluster yet.
-    pub cluster: u128,
+    pub(crate) cluster: u128,
     /// The certificates for mutual TLS, or `None` for plain TCP.
-    pub tls: Option<Tls>,
+    pub(crate) tls: Option<Tls>,
     /// The secrets of which peers must know one. If empty, no secret is required.
-    pub secrets: Secrets,
+    pub(crate) secrets: Secrets,
     /// Reject peers that work below the last release's level, until [`Bus::note_current_level`].
-    pub may_be_outdated: bool,
+    pub(crate) may_be_outdated: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -338,7 +339,7 @@ pub struct Bus {
 
 impl Bus {
     /// Starts to accept connections. Must be called on a tokio runtime.
-    pub fn start(options: BusOptions) -> std::io::Result<Arc<Self>> {
+    pub(crate) fn start(options: BusOptions) -> std::io::Result<Arc<Self>> {
         let BusOptions { node, listener, cluster, tls, secrets, may_be_outdated } = options;
         let local_address = listener.local_addr()?;
         let shared = Arc::new(Shared {
@@ -371,49 +372,49 @@ impl Bus {
         }))
     }
 
-    pub fn local_address(&self) -> SocketAddr {
+    pub(crate) fn local_address(&self) -> SocketAddr {
         self.local_address
     }
 
     /// Returns the runtime on which the bus was started. Some or all raft groups run there too.
-    pub fn runtime(&self) -> &Handle {
+    pub(crate) fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }
 
     /// Serves the connections of [`Class::Forward`] on the workers' runtime, so that their requests spread over its
     /// threads, and neither a request nor its response wakes raft's threads. Only the first call has an effect.
-    pub fn forward_on(&self, runtime: Handle) {
+    pub(crate) fn forward_on(&self, runtime: Handle) {
         if runtime.id() != self.runtime().id() && self.shared.forward_runtime.set(runtime.clone()).is_ok() {
             crate::runtime::spawn_on(self.runtime(), stand_in::watch(Arc::clone(&self.shared), runtime));
         }
     }
 
-    pub fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.shared.identity.read().node
     }
 
     /// Returns when a cluster last tried to reach a member at this address while this node was not in a cluster.
-    pub fn missed_at(&self) -> Option<Instant> {
+    pub(crate) fn missed_at(&self) -> Option<Instant> {
         *self.shared.missed_at.lock()
     }
 
-    pub fn cluster(&self) -> u128 {
+    pub(crate) fn cluster(&self) -> u128 {
         self.shared.identity.read().cluster
     }
 
     /// Sets this node's identity after it joins a cluster. Closes all connections, failing their requests in flight.
-    pub fn set_identity(&self, cluster: u128, node: NodeId) {
+    pub(crate) fn set_identity(&self, cluster: u128, node: NodeId) {
         *self.shared.identity.write() = Identity { cluster, node };
         self.shared.changes.send_modify(|count| *count += 1);
     }
 
     /// Records that the cluster has reached the last release's level. Returns whether that was not known before.
-    pub fn note_current_level(&self) -> bool {
+    pub(crate) fn note_current_level(&self) -> bool {
         self.shared.may_be_outdated.swap(false, Relaxed)
     }
 
     /// Sets a node's `host:port`. If the address has changed, closes the connections to the old one.
-    pub fn set_address(&self, node: NodeId, address: &str) {
+    pub(crate) fn set_address(&self, node: NodeId, address: &str) {
         let before = self.shared.addresses.write().insert(node, address.to_owned());
         if before.is_some_and(|before| before != address) && !self.shared.overrides.read().contains_key(&node) {
             self.reset(node);
@@ -427,17 +428,17 @@ impl Bus {
         }
     }
 
-    pub fn dial_again(&self, target: &Target) {
+    pub(crate) fn dial_again(&self, target: &Target) {
         self.shared.dial_again(target);
     }
 
     /// Returns a node's known address, ignoring any override.
-    pub fn address(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.shared.addresses.read().get(&node).cloned()
     }
 
     /// Returns the other nodes whose address is known, sorted by ID.
-    pub fn known_nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
         let own = self.node();
         let mut nodes: Vec<NodeId> = self.shared.addresses.read().keys().copied().filter(|node| *node != own).collect();
         nodes.cold_sort();
@@ -445,18 +446,19 @@ impl Bus {
     }
 
     /// Removes the address of a node that has left the cluster. Open connections to it are not closed.
-    pub fn forget(&self, node: NodeId) {
+    pub(crate) fn forget(&self, node: NodeId) {
         self.shared.addresses.write().remove(&node);
     }
 
     /// Returns whether peers must authenticate with a secret or a certificate.
-    pub fn is_guarded(&self) -> bool {
+    pub(crate) fn is_guarded(&self) -> bool {
         self.shared.tls.is_some() || !self.shared.secrets.is_empty()
     }
 
     /// Overrides a node's address, for example to use a proxy or another network. `None` removes the override. Closes
     /// the outgoing connections to the node.
-    pub fn override_address(&self, node: NodeId, address: Option<String>) {
+    #[cfg(test)]
+    pub(crate) fn override_address(&self, node: NodeId, address: Option<String>) {
         match address {
             Some(address) => self.shared.overrides.write().insert(node, address),
             None => self.shared.overrides.write().remove(&node),
@@ -471,7 +473,7 @@ impl Bus {
     }
 
     /// Registers a service for members of the cluster, replacing any service with the same number.
-    pub fn serve(&self, service: u8, handler: Handler) {
+    pub(crate) fn serve(&self, service: u8, handler: Handler) {
         self.register(
             service,
             Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: true },
@@ -488,7 +490,7 @@ impl Bus {
     }
 
     /// Registers a service that is also available on guest connections, where either node is not in a cluster yet.
-    pub fn serve_guests(&self, service: u8, handler: Handler) {
+    pub(crate) fn serve_guests(&self, service: u8, handler: Handler) {
         self.register(
             service,
             Service { handler, urgency: Urgency::Now, is_for_guests: true, counts_as_in_flight: true },
@@ -518,7 +520,7 @@ impl Bus {
 
     /// Sends a request and waits for the response. Also waits while the queue to the peer is full. The request may have
     /// been handled despite an error; see `BusError::is_unsent`.
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         target: &Target,
         class: Class,
@@ -537,7 +539,7 @@ impl Bus {
     /// Queues a request and returns a future for its response, so that many calls can be in flight. The future has no
     /// timeout, but fails if the connection breaks. The queue's size limit is not enforced; see [`Bus::poll_room`].
     /// Fails at once if the link is in backoff, the request is too large or the bus is closed.
-    pub fn start_call(
+    pub(crate) fn start_call(
         &self,
         target: &Target,
         class: Class,
@@ -550,7 +552,7 @@ impl Bus {
     }
 
     /// Queues a one-way message, which may be lost. Fails in the same cases as `start_call`.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         target: &Target,
         class: Class,
@@ -573,16 +575,16 @@ impl Bus {
         self.shared.links.read().get(&(node.into(), class)).is_some_and(|link| link.is_losing_requests())
     }
 
-    pub fn poll_room(&self, target: &Target, class: Class, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_room(&self, target: &Target, class: Class, context: &mut Context<'_>) -> Poll<()> {
         self.link(target, class).poll_room(context)
     }
 
     /// Returns the rate limit for all snapshots and migrations' images that this node sends, in bytes per second.
-    pub fn snapshot_rate(&self) -> u64 {
+    pub(crate) fn snapshot_rate(&self) -> u64 {
         self.snapshot_rate.load(Relaxed)
     }
 
-    pub fn set_snapshot_rate(&self, bytes_per_second: u64) {
+    pub(crate) fn set_snapshot_rate(&self, bytes_per_second: u64) {
         self.snapshot_rate.store(bytes_per_second.max(1), Relaxed);
     }
 
@@ -599,12 +601,12 @@ impl Bus {
         self.snapshot_bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub fn snapshot_bytes(&self) -> u64 {
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Relaxed)
     }
 
     /// Closes the listener and all connections. Later calls fail.
-    pub fn shutdown(&self) {
+    pub(crate) fn shutdown(&self) {
         self.shared.closed.store(true, Relaxed);
         self.shared.changes.send_modify(|count| *count += 1);
     }

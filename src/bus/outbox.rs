@@ -18,7 +18,7 @@ const SLICES_MAX: usize = 512;
 
 /// How soon a frame must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Urgency {
+pub(crate) enum Urgency {
     Now,
     /// With the next urgent frame, or after at most `BUS_GATHER_US`. This lets the heartbeats of many groups, and their
     /// responses, share one write.

@@ -12,14 +12,14 @@ pub(super) type Nonce = [u8; NONCE_BYTES];
 
 /// One secret, or two during a rotation. Two nodes can connect if they share a secret, or if neither has any.
 #[derive(Clone, Debug, Default)]
-pub struct Secrets(Vec<hmac::Key>);
+pub(crate) struct Secrets(Vec<hmac::Key>);
 
 impl Secrets {
-    pub fn new<'a>(texts: impl IntoIterator<Item = &'a str>) -> Self {
+    pub(crate) fn new<'a>(texts: impl IntoIterator<Item = &'a str>) -> Self {
         Self(texts.into_iter().map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())).collect())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 

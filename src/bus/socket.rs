@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, TcpStream};
 
-pub enum Listener {
+pub(crate) enum Listener {
     Os(TcpListener),
     #[cfg(test)]
     Simulated(turmoil::net::TcpListener),

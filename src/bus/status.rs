@@ -11,25 +11,25 @@ use crate::types::NodeId;
 
 /// Statistics of one connection, for INFO and CLUSTER. An outgoing link's counters accumulate across reconnects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerStats {
+pub(crate) struct PeerStats {
     /// The peer. `None` for a disconnected link to a [`Target::Address`].
-    pub node: Option<NodeId>,
-    pub address: String,
-    pub class: Class,
-    pub is_inbound: bool,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) address: String,
+    pub(crate) class: Class,
+    pub(crate) is_inbound: bool,
     /// `None` while disconnected.
-    pub connected_for: Option<Duration>,
-    pub bytes_in: u64,
-    pub bytes_out: u64,
+    pub(crate) connected_for: Option<Duration>,
+    pub(crate) bytes_in: u64,
+    pub(crate) bytes_out: u64,
     /// Counts socket reads, each of which may return several frames or part of one.
-    pub frames_in: u64,
-    pub frames_out: u64,
-    pub queued_bytes: u64,
+    pub(crate) frames_in: u64,
+    pub(crate) frames_out: u64,
+    pub(crate) queued_bytes: u64,
 }
 
 impl Bus {
     /// Returns the nodes to which this node has an open outgoing connection, with their addresses.
-    pub fn dialled(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn dialled(&self) -> BTreeMap<NodeId, String> {
         let links = self.shared.links.read();
         let open = links.iter().filter_map(|((target, _), link)| match target {
             Target::Node(node) => link.connected().map(|_| *node),
@@ -39,7 +39,7 @@ impl Bus {
     }
 
     /// Returns the statistics of all outgoing links, connected or not, and of all open incoming connections.
-    pub fn peers(&self) -> Vec<PeerStats> {
+    pub(crate) fn peers(&self) -> Vec<PeerStats> {
         let mut stats = BTreeMap::new();
         for ((target, class), link) in self.shared.links.read().iter() {
             let connected = link.connected();
@@ -78,7 +78,7 @@ impl Bus {
     }
 
     /// Returns the newest feature level that a node supports, or `None` without an outgoing connection to it.
-    pub fn newest_level_of(&self, node: NodeId) -> Option<Level> {
+    pub(crate) fn newest_level_of(&self, node: NodeId) -> Option<Level> {
         let links = self.shared.links.read();
         let of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
         // Use the newest connection: the node may have restarted with another build while an old one seems open.
@@ -87,24 +87,24 @@ impl Bus {
     }
 
     /// Returns whether this node has tried to dial `node`, but has no open outgoing connection to it.
-    pub fn is_out_of_reach(&self, node: NodeId) -> bool {
+    pub(crate) fn is_out_of_reach(&self, node: NodeId) -> bool {
         let links = self.shared.links.read();
         let mut of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node)).peekable();
         of_node.peek().is_some() && of_node.all(|(_, link)| link.connected().is_none())
     }
 
     /// Returns the node that the last dial of `class` found at `node`'s address instead of `node`.
-    pub fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
+    pub(crate) fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
         self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
     }
 
     /// Returns the handshake error of the last dial of `class` to `node`, if any.
-    pub fn handshake_error_of(&self, node: NodeId, class: Class) -> Option<String> {
+    pub(crate) fn handshake_error_of(&self, node: NodeId, class: Class) -> Option<String> {
         self.shared.links.read().get(&(Target::Node(node), class))?.handshake_error()
     }
 
     /// Returns whether there is a live connection to or from `node`.
-    pub fn is_connected(&self, node: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         let links = self.shared.links.read();
         let mut of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
         of_node.any(|(_, link)| link.connected().is_some())

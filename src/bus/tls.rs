@@ -15,7 +15,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::certificates::{Authorities, FileError, Identity, Names, Source};
 
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub(crate) enum TlsError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("tls-cert-file, tls-key-file and tls-ca-cert-file cannot be used together")]
@@ -24,7 +24,7 @@ pub enum TlsError {
 
 /// A node's TLS configuration for both directions. Clones share the configuration.
 #[derive(Clone)]
-pub struct Tls(Arc<RwLock<(TlsConnector, TlsAcceptor)>>);
+pub(crate) struct Tls(Arc<RwLock<(TlsConnector, TlsAcceptor)>>);
 
 impl Tls {
     pub(super) fn connector(&self) -> TlsConnector {
@@ -36,14 +36,14 @@ impl Tls {
     }
 
     /// Replaces the certificates for new connections.
-    pub fn replace(&self, other: &Self) {
+    pub(crate) fn replace(&self, other: &Self) {
         let new = other.0.read().clone();
         *self.0.write() = new;
     }
 
     /// Loads this node's certificate chain, its private key and the CA certificates from PEM files. Fails if a file
     /// cannot be read, or the key does not match the certificate.
-    pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, TlsError> {
+    pub(crate) fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, TlsError> {
         let Identity { chain, key } =
             Identity::read(Source("tls-cert-file", certificate), Source("tls-key-file", key))?;
         let authorities = Authorities::read(Source("tls-ca-cert-file", authority))?;

@@ -14,7 +14,7 @@ const SYSTEM_BUNDLES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
 
 /// Returns the path of the system's CA bundle.
-pub fn system_authorities() -> PathBuf {
+pub(crate) fn system_authorities() -> PathBuf {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter();
     named
         .chain(SYSTEM_BUNDLES.map(PathBuf::from))
@@ -23,7 +23,7 @@ pub fn system_authorities() -> PathBuf {
 }
 
 /// Builds a client configuration from a CA file and, optionally, a client certificate and its key. Blocking.
-pub fn client_config(
+pub(crate) fn client_config(
     authorities: Source<'_>,
     names: Names,
     identity: Option<[Source<'_>; 2]>,

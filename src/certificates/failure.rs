@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     #[error("the peer closed the connection")]
     Closed,
     #[error("the peer did not complete it in time")]
@@ -39,7 +39,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub fn of(error: &io::Error) -> Self {
+    pub(crate) fn of(error: &io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
             None if error.kind() == ErrorKind::TimedOut => Self::TimedOut,
             None => Self::Closed,
@@ -88,7 +88,7 @@ impl Failure {
     }
 
     /// Prefixes a rustls error with its cause. Other errors are returned unchanged.
-    pub fn explain(error: io::Error) -> io::Error {
+    pub(crate) fn explain(error: io::Error) -> io::Error {
         match Self::of(&error) {
             Self::Closed | Self::TimedOut => error,
             cause => io::Error::new(error.kind(), format!("TLS handshake failed: {cause} ({error})")),

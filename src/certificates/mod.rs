@@ -14,19 +14,19 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-pub use client::{client_config, system_authorities};
-pub use failure::Failure;
+pub(crate) use client::{client_config, system_authorities};
+pub(crate) use failure::Failure;
 use tokio_rustls::rustls::Error;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
-pub use verify::{Authorities, Names, check_server};
+pub(crate) use verify::{Authorities, Names, check_server};
 use x509_cert::der::Decode;
 use x509_cert::{Certificate, Version};
 
 /// The name of a setting or option, and the file that it specifies.
 #[derive(Clone, Copy, Debug)]
-pub struct Source<'a>(pub &'static str, pub &'a Path);
+pub(crate) struct Source<'a>(pub &'static str, pub &'a Path);
 
 impl Source<'_> {
     fn error(self, problem: Problem) -> FileError {
@@ -36,7 +36,7 @@ impl Source<'_> {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{setting} {path}: {problem}")]
-pub struct FileError {
+pub(crate) struct FileError {
     setting: &'static str,
     path: PathBuf,
     problem: Problem,
@@ -83,10 +83,10 @@ enum Problem {
 const KEY_TYPES: &str = "RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
 
 /// A certificate with its intermediate certificates, and its private key.
-pub struct Identity {
+pub(crate) struct Identity {
     /// Starts with the end-entity certificate.
-    pub chain: Vec<CertificateDer<'static>>,
-    pub key: PrivateKeyDer<'static>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) key: PrivateKeyDer<'static>,
 }
 
 impl Identity {
@@ -94,7 +94,7 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if a file cannot be read, rustls does not support its content, or the key does not match the certificate.
-    pub fn read(certificate_file: Source<'_>, key_file: Source<'_>) -> Result<Self, FileError> {
+    pub(crate) fn read(certificate_file: Source<'_>, key_file: Source<'_>) -> Result<Self, FileError> {
         /// The DER encoding of the object identifier 1.3.132.0.35, the curve P-521.
         const P521: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x23";
         let entries = pem::certificates(certificate_file.1).map_err(|problem| certificate_file.error(problem))?;

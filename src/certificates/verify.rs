@@ -32,7 +32,7 @@ const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.
 
 /// Whether a server's certificate must match the host name that was dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Names {
+pub(crate) enum Names {
     Checked,
     /// Any certificate from the CA is accepted.
     Ignored,
@@ -40,7 +40,7 @@ pub enum Names {
 
 /// Checks the validity period and the extended key usage of a server's certificate, as every client does whichever CAs
 /// it trusts.
-pub fn check_server(file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
+pub(crate) fn check_server(file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
     let Some(parsed) = chain.first().and_then(|der| Certificate::from_der(der).ok()) else { return Ok(()) };
     let (signed, now) = (parsed.tbs_certificate(), UnixTime::now().as_secs());
     let [first, last] =
@@ -53,7 +53,7 @@ pub fn check_server(file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<()
 }
 
 /// The certificates of a CA file.
-pub struct Authorities {
+pub(crate) struct Authorities {
     setting: &'static str,
     path: PathBuf,
     entries: Vec<Entry>,
@@ -61,18 +61,18 @@ pub struct Authorities {
 
 impl Authorities {
     /// Reads a PEM file, which must contain at least one certificate.
-    pub fn read(file: Source<'_>) -> Result<Self, FileError> {
+    pub(crate) fn read(file: Source<'_>) -> Result<Self, FileError> {
         let entries = pem::certificates(file.1).map_err(|problem| file.error(problem))?;
         Ok(Self { setting: file.0, path: file.1.to_owned(), entries })
     }
 
-    pub fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.entries.iter().map(|entry| &entry.der)
     }
 
     /// Returns a verifier for client certificates. Unless `is_mandatory`, a client may present none. Fails if no CA is
     /// trusted for client authentication.
-    pub fn of_clients(&self, is_mandatory: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
+    pub(crate) fn of_clients(&self, is_mandatory: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
         let (roots, listed) = self.trusted_for(CLIENT_AUTH);
         let chains = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
         let chains = chains.map_err(|_| self.none_trusted("client"))?;
@@ -80,7 +80,7 @@ impl Authorities {
     }
 
     /// Returns a verifier for server certificates. Fails if no CA is trusted for server authentication.
-    pub fn of_servers(&self, names: Names) -> Result<Arc<dyn ServerCertVerifier>, FileError> {
+    pub(crate) fn of_servers(&self, names: Names) -> Result<Arc<dyn ServerCertVerifier>, FileError> {
         let (roots, listed) = self.trusted_for(SERVER_AUTH);
         let chains = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
         let chains = chains.map_err(|_| self.none_trusted("server"))?;
@@ -88,7 +88,7 @@ impl Authorities {
     }
 
     /// Verifies a node's own chain as a peer with the same CA file would, both as a server and as a client.
-    pub fn check_node(&self, file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
+    pub(crate) fn check_node(&self, file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
         let (own, rest) = chain.split_first().ok_or_else(|| file.error(Problem::NoCertificate))?;
         let (now, any_name) = (UnixTime::now(), ServerName::from(std::net::Ipv4Addr::UNSPECIFIED));
         let as_server = self.of_servers(Names::Ignored)?.verify_server_cert(own, rest, &any_name, &[], now).map(drop);

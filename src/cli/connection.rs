@@ -107,7 +107,7 @@ impl Connection {
     }
 
     /// Builds the error for an unexpected response.
-    pub fn strange(&self, message: &str) -> AdminError {
+    pub(crate) fn strange(&self, message: &str) -> AdminError {
         AdminError::Strange { address: self.address.clone(), message: message.to_owned() }
     }
 

@@ -28,20 +28,20 @@ const RIGHTS: &str = "the user needs +sync, +replconf, %R~* and all databases";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportOptions {
     /// The file to write; `-` is stdout.
-    pub file: PathBuf,
+    pub(crate) file: PathBuf,
     /// If set, `file` is a Redis server's directory, which gets an RDB file and append-only files.
-    pub is_redis_dir: bool,
-    pub node: Node,
+    pub(crate) is_redis_dir: bool,
+    pub(crate) node: Node,
     /// Export only this database.
-    pub db: Option<u16>,
+    pub(crate) db: Option<u16>,
     /// Overwrite an existing file.
-    pub force: bool,
+    pub(crate) force: bool,
     /// The kind of server that will load the file.
-    pub dialect: Dialect,
+    pub(crate) dialect: Dialect,
     /// Also write the values that only kvorum can load.
-    pub is_for_kvorum: bool,
+    pub(crate) is_for_kvorum: bool,
     /// Write the file even if it lacks data.
-    pub accepts_loss: bool,
+    pub(crate) accepts_loss: bool,
 }
 
 struct Export<'o> {

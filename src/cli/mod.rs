@@ -35,12 +35,15 @@ pub mod secrets;
 pub mod terminal;
 mod transfer_arguments;
 
-pub use backup::BackupOptions;
-pub use cluster::ClusterOptions;
-pub use connection::{AdminError, Connection};
-pub use credentials::Credentials;
-pub use export::{ExportOptions, export};
-pub use import::{ImportOptions, import};
+pub(crate) use backup::BackupOptions;
+pub(crate) use cluster::ClusterOptions;
+pub(crate) use connection::AdminError;
+pub use connection::Connection;
+pub(crate) use credentials::Credentials;
+pub(crate) use export::ExportOptions;
+pub use export::export;
+pub(crate) use import::ImportOptions;
+pub use import::import;
 
 /// Exit code for success, including a clean shutdown of the server.
 pub const EXIT_OK: u8 = 0;
@@ -49,12 +52,12 @@ pub const EXIT_ERROR: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 /// Exit code of `kvorum cluster status` if the cluster is unhealthy, of `recover` if it times out, of `drain` if the
 /// node must stay up, and of `kvorum backup status` unless the state is `ok`.
-pub const EXIT_UNHEALTHY: u8 = 3;
+pub(crate) const EXIT_UNHEALTHY: u8 = 3;
 
 /// A node's address and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub(crate) struct Node {
     /// `HOST:PORT`
-    pub address: String,
-    pub credentials: Credentials,
+    pub(crate) address: String,
+    pub(crate) credentials: Credentials,
 }

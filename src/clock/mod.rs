@@ -65,18 +65,18 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::level::Level;
 use crate::ordered::ColdSort;
 use crate::types::{ClockStep, UnixMs};
-pub use tick::Tick;
+pub(crate) use tick::Tick;
 
 /// The largest step by which the clock follows a wall clock jump, in milliseconds.
-pub const LEAP_MAX_MS: i64 = 1_000;
+pub(crate) const LEAP_MAX_MS: i64 = 1_000;
 /// A step is rounded to a multiple of this, which leaves at most `LEAP_MAX_MS` for the clock to follow.
-pub const STEP_UNIT_MS: i64 = 2 * LEAP_MAX_MS;
+pub(crate) const STEP_UNIT_MS: i64 = 2 * LEAP_MAX_MS;
 /// Beyond `LEAP_MAX_MS`, the clock slews by the elapsed time divided by this.
-pub const PULL_DIVISOR: i64 = 10;
+pub(crate) const PULL_DIVISOR: i64 = 10;
 /// Two clocks agree if they differ by at most this.
-pub const SKEW_MAX_MS: i64 = 2_000;
+pub(crate) const SKEW_MAX_MS: i64 = 2_000;
 /// A process resumes its predecessor's clock if that is within this distance of the wall clock.
-pub const RESUME_MAX_MS: i64 = 24 * 3_600_000;
+pub(crate) const RESUME_MAX_MS: i64 = 24 * 3_600_000;
 /// The wall clock may be wrong for this long after boot.
 const SETTLES_WITHIN: Duration = Duration::from_secs(600);
 /// The minimum interval between two slewing steps.
@@ -117,7 +117,7 @@ pub fn set_offset_ms(offset_ms: i64) {
 }
 
 /// Simulates a pause of the machine that stopped its monotonic clock. For fault injection in tests.
-pub fn pretend_hold(ms: i64) {
+pub(crate) fn pretend_hold(ms: i64) {
     let mut pull = PULL.lock();
     pull.last_us -= ms * 1_000;
     CONFIRMED_US.store(i64::MIN, Ordering::Relaxed);
@@ -154,7 +154,7 @@ fn begin() -> i64 {
 
 /// Returns the sum of the wall clock's jumps, which the expiry clock has not followed.
 #[inline]
-pub fn step() -> ClockStep {
+pub(crate) fn step() -> ClockStep {
     ClockStep(STEP_MS.load(Ordering::Relaxed))
 }
 
@@ -169,7 +169,7 @@ fn step_for(gap_us: i64) -> ClockStep {
 }
 
 /// Updates the step from this machine's wall clock. Does nothing in a cluster, where `take_answers` updates it.
-pub fn notice_step() {
+pub(crate) fn notice_step() {
     let Some(offset) = offset_us().filter(|_| is_own() && Level::CLOCK_STEPS.is_in_force()) else { return };
     let measure = |offset| step_for(time_of_day_us() - steady_us() - offset);
     if measure(offset) != step() && is_settled() {
@@ -182,12 +182,12 @@ pub fn notice_step() {
 }
 
 /// Returns the expiry clock's offset from the monotonic clock, which the next process on the same boot can resume.
-pub fn offset_us() -> Option<i64> {
+pub(crate) fn offset_us() -> Option<i64> {
     Some(OFFSET_US.load(Ordering::Relaxed)).filter(|&offset| offset != UNSET)
 }
 
 /// Returns the offset of the wall clock that the cluster has agreed on, if any.
-pub fn agreed_us() -> Option<i64> {
+pub(crate) fn agreed_us() -> Option<i64> {
     Some(AGREED_US.load(Ordering::Relaxed)).filter(|&agreed| agreed != UNSET && agreed != DISPUTED)
 }
 
@@ -213,19 +213,19 @@ pub fn resume(step: ClockStep, offset_us: Option<i64>) {
 }
 
 /// Returns this node's expiry clock, if it was agreed with the cluster or resumed from the previous process.
-pub fn cluster_time_us() -> Option<i64> {
+pub(crate) fn cluster_time_us() -> Option<i64> {
     let has_agreed = !matches!(AGREED_US.load(Ordering::Relaxed), UNSET | DISPUTED);
     let offset = offset_us().filter(|_| has_agreed || IS_RESUMED.load(Ordering::Relaxed))?;
     Some(steady_us() + offset)
 }
 
 /// Returns the machine's wall clock, or that of the cluster's majority. Unlike [`now`], it follows a jump at once.
-pub fn wall() -> UnixMs {
+pub(crate) fn wall() -> UnixMs {
     UnixMs(now().0.saturating_add(pending_step_ms()))
 }
 
 /// Returns how far [`wall`] is ahead of [`now`]. Omits a small difference that the next [`pull`] removes.
-pub fn pending_step_ms() -> i64 {
+pub(crate) fn pending_step_ms() -> i64 {
     let gap_us = target_us(steady_us()).zip(offset_us()).map_or(0, |(target, offset)| target.saturating_sub(offset));
     step().0 + if gap_us.saturating_abs() > PULL_PERIOD_US { gap_us / 1_000 } else { 0 }
 }
@@ -241,7 +241,7 @@ pub fn own_error_ms() -> i64 {
 }
 
 /// Slews the clock towards its target. Call it several times a second, from any thread.
-pub fn pull() {
+pub(crate) fn pull() {
     notice_step();
     let Some(mut pull) = PULL.try_lock() else { return };
     let steady = steady_us();
@@ -260,7 +260,7 @@ pub fn pull() {
 }
 
 /// Returns whether the machine has been up long enough for its wall clock to have been set.
-pub fn is_settled() -> bool {
+pub(crate) fn is_settled() -> bool {
     IS_SETTLED.load(Ordering::Relaxed) || steady_us() > SETTLES_WITHIN.as_micros() as i64
 }
 
@@ -276,18 +276,18 @@ fn target_us(steady_us: i64) -> Option<i64> {
 
 /// Returns how long slewing will take to reach the current target. Until then, absolute expiry times are off by about a
 /// tenth of that.
-pub fn settles_in_s() -> i64 {
+pub(crate) fn settles_in_s() -> i64 {
     let gap_us = target_us(steady_us()).zip(offset_us()).map_or(0, |(target, offset)| target.saturating_sub(offset));
     (gap_us.saturating_abs() / 1_000 - LEAP_MAX_MS).max(0) * PULL_DIVISOR / 1_000
 }
 
 /// Returns whether the clock follows the local wall clock rather than a cluster.
-pub fn is_own() -> bool {
+pub(crate) fn is_own() -> bool {
     AGREED_US.load(Ordering::Relaxed) == UNSET
 }
 
 /// Returns the name of the time source, for INFO.
-pub fn source() -> &'static str {
+pub(crate) fn source() -> &'static str {
     match AGREED_US.load(Ordering::Relaxed) {
         UNSET => "machine",
         DISPUTED => "disputed",
@@ -321,31 +321,31 @@ impl Pull {
 }
 
 /// Switches to cluster mode, in which the local wall clock has no more weight than any other node's.
-pub fn ask_others() {
+pub(crate) fn ask_others() {
     let _ = AGREED_US.compare_exchange(UNSET, DISPUTED, Ordering::Relaxed, Ordering::Relaxed);
 }
 
 /// Returns whether the time is known: the server is standalone, or the cluster has agreed at least once.
 #[inline]
-pub fn is_known() -> bool {
+pub(crate) fn is_known() -> bool {
     AGREED_US.load(Ordering::Relaxed) != DISPUTED
 }
 
 /// Records whether a majority of the nodes has been silent for a while. If so, and no time was agreed yet, shards use
 /// the local clock. Continuing from a shard's last entry would omit the downtime, so keys written in the meantime would
 /// expire too early by that amount.
-pub fn set_alone(is_alone: bool) {
+pub(crate) fn set_alone(is_alone: bool) {
     IS_ALONE.store(is_alone, Ordering::Relaxed);
 }
 
 /// Returns whether writes need not wait for a poll: the time is known, or no majority is expected to respond soon.
-pub fn is_settled_on() -> bool {
+pub(crate) fn is_settled_on() -> bool {
     is_known() || IS_ALONE.load(Ordering::Relaxed)
 }
 
 /// Returns a shard's time while `now` may be wrong. `applied` is the time of the shard's last entry, which was applied
 /// `passed_ms` ago. Stays at or before `now` where possible, so that the time need not go back if `now` proves right.
-pub fn go_on(applied: UnixMs, passed_ms: i64, now: UnixMs) -> UnixMs {
+pub(crate) fn go_on(applied: UnixMs, passed_ms: i64, now: UnixMs) -> UnixMs {
     let at_its_pace = UnixMs(applied.0.saturating_add(passed_ms.max(0)));
     let is_possible = (0..=RESUME_MAX_MS).contains(&(now.0 - applied.0));
     if applied.0 == 0 || (is_possible && IS_ALONE.load(Ordering::Relaxed)) {
@@ -360,7 +360,7 @@ pub fn go_on(applied: UnixMs, passed_ms: i64, now: UnixMs) -> UnixMs {
 
 /// Returns whether the time was confirmed after the monotonic time `steady_us`, by a poll that reached agreement.
 /// Always true for a standalone server.
-pub fn is_confirmed_since(steady_us: i64) -> bool {
+pub(crate) fn is_confirmed_since(steady_us: i64) -> bool {
     AGREED_US.load(Ordering::Relaxed) == UNSET || CONFIRMED_US.load(Ordering::Relaxed) > steady_us
 }
 
@@ -368,7 +368,7 @@ pub fn is_confirmed_since(steady_us: i64) -> bool {
 ///
 /// `days` has the wall clock of each node that responded, and `clocks` their expiry clocks where known. Both are
 /// offsets from this machine's monotonic clock, in microseconds.
-pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -> bool {
+pub(crate) fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -> bool {
     // Holding the lock keeps `pull` from changing the offset concurrently.
     let _pull = PULL.lock();
     let clock = agree(clocks, nodes);
@@ -412,35 +412,35 @@ fn agree_within(answers: &[i64], nodes: usize, spread_max_ms: i64) -> Option<i64
 }
 
 /// Returns the microseconds since boot, including time spent suspended.
-pub fn steady_us() -> i64 {
+pub(crate) fn steady_us() -> i64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec * 1_000_000 + time.tv_nsec / 1_000 - HELD_US.load(Ordering::Relaxed)
 }
 
 /// Returns the wall clock, including any error injected by tests.
-pub fn time_of_day_us() -> i64 {
+pub(crate) fn time_of_day_us() -> i64 {
     now_micros().saturating_add(PRETENDED_MS.load(Ordering::Relaxed).saturating_mul(1_000))
 }
 
 /// Returns the real wall clock, in microseconds since the Unix epoch.
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the clock")]
-pub fn now_micros() -> i64 {
+pub(crate) fn now_micros() -> i64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX)
 }
 
 /// Returns an instant for measuring durations. Unlike [`steady_us`], it excludes time spent suspended.
-pub fn instant() -> std::time::Instant {
+pub(crate) fn instant() -> std::time::Instant {
     std::time::Instant::now()
 }
 
 /// Returns this thread's CPU time.
-pub fn processor_time() -> Duration {
+pub(crate) fn processor_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// Returns 64 random bits from the operating system. Falls back to the time and the process ID.
-pub fn entropy() -> u64 {
+pub(crate) fn entropy() -> u64 {
     let mut bytes = [0u8; 8];
     match std::fs::File::open("/dev/urandom").and_then(|mut file| std::io::Read::read_exact(&mut file, &mut bytes)) {
         Ok(()) => u64::from_le_bytes(bytes),

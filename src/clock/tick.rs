@@ -25,13 +25,13 @@ pub struct Tick(u64);
 
 impl Tick {
     #[inline]
-    pub fn now() -> Self {
+    pub(crate) fn now() -> Self {
         SOURCE.now()
     }
 
     /// Returns the nanoseconds since `earlier`, or 0 if that is later, as it can be when read on another core.
     #[inline]
-    pub fn nanos_since(self, earlier: Self) -> u64 {
+    pub(crate) fn nanos_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }

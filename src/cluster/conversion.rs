@@ -30,12 +30,12 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::{block_in_place, join_all};
 use crate::shard::Shard;
 
-pub struct Standalone<'a> {
-    pub data_dir: &'a DataDir,
-    pub metadata: Arc<Metadata>,
-    pub shards: Vec<Arc<Shard>>,
+pub(crate) struct Standalone<'a> {
+    pub(crate) data_dir: &'a DataDir,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) shards: Vec<Arc<Shard>>,
     /// `None` if no ACL users have been configured.
-    pub users: Option<&'a Users>,
+    pub(crate) users: Option<&'a Users>,
 }
 
 impl ClusterNode {
@@ -43,7 +43,7 @@ impl ClusterNode {
     /// unchanged until [`ClusterNode::adopt_shards`]. `record` holds the node's addresses.
     ///
     /// On error, the server keeps running standalone.
-    pub async fn convert(
+    pub(crate) async fn convert(
         options: ClusterNodeOptions,
         server: Standalone<'_>,
         record: NodeRecord,
@@ -119,7 +119,7 @@ impl ClusterNode {
 
     /// Commits the cluster-wide settings that clients changed during the conversion. Call this after CONFIG SET has
     /// started to go through this node, and before the node applies the metadata's settings.
-    pub async fn adopt_settings(&self) -> anyhow::Result<()> {
+    pub(crate) async fn adopt_settings(&self) -> anyhow::Result<()> {
         let metadata = self.metadata().context("the metadata is not open")?;
         loop {
             let epoch = metadata.epoch();
@@ -134,7 +134,7 @@ impl ClusterNode {
     /// must be registered with the server first.
     ///
     /// Fails if a shard has stopped. The next start opens that shard as a replica.
-    pub async fn adopt_shards(&self) -> anyhow::Result<()> {
+    pub(crate) async fn adopt_shards(&self) -> anyhow::Result<()> {
         let state = self.state().context("the metadata contains no cluster")?;
         let (cluster, shards) = (self.raft_options(), self.shards.by_id());
         let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));

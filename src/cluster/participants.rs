@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::bus::{Answer, BusError, Class, Urgency};
 use crate::clock;
 use crate::cluster::forwarding;
-pub use crate::cluster::node::leader::Replica;
+pub(crate) use crate::cluster::node::leader::Replica;
 use crate::cluster::node::leader::{LeaderSearch, NoLeader};
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::{ClusterNode, outage, services};
@@ -35,22 +35,22 @@ const GRACE: Duration = Duration::from_millis(500);
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
 /// The error with which a leader rejects writes during CLIENT PAUSE. The driver waits and retries.
-pub const PAUSED: &str = "TRYAGAIN CLIENT PAUSE is in force; the command was not executed";
+pub(crate) const PAUSED: &str = "TRYAGAIN CLIENT PAUSE is in force; the command was not executed";
 
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub(crate) struct Patience {
     /// The deadline for finding a leader. It does not apply to the first attempt.
-    pub search_until: Instant,
+    pub(crate) search_until: Instant,
     /// A response that has not arrived by this time counts as lost.
-    pub answer_by: Instant,
+    pub(crate) answer_by: Instant,
 }
 
 /// This process's access to the shards that take part in a transaction.
 #[derive(Clone, Copy)]
-pub struct Participants<'a> {
+pub(crate) struct Participants<'a> {
     /// `None` on a standalone server.
-    pub node: Option<&'a ClusterNode>,
-    pub router: &'a Router,
+    pub(crate) node: Option<&'a ClusterNode>,
+    pub(crate) router: &'a Router,
 }
 
 /// Returns whether a call is safe to resend when it may already have been executed.
@@ -84,17 +84,17 @@ async fn is_ready(node: &ClusterNode, target: &Target, replica: &Replica) -> boo
 }
 
 impl<'a> Participants<'a> {
-    pub fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
+    pub(crate) fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
         self.router.find(shard).map(Cow::Borrowed).or_else(|| self.node?.newest_target(shard).map(Cow::Owned))
     }
 
     /// Returns the local replica of a shard, unless the shard is moving to or from this node or is not assigned to it.
-    pub fn local(self, shard: ShardId) -> Option<&'a Arc<Shard>> {
+    pub(crate) fn local(self, shard: ShardId) -> Option<&'a Arc<Shard>> {
         self.router.find(shard).filter(|target| !target.heard().is_in_transit())?.local()
     }
 
     /// Returns whether a shard has a leader, judged from local state only.
-    pub fn has_leader(self, shard: ShardId) -> bool {
+    pub(crate) fn has_leader(self, shard: ShardId) -> bool {
         let Some(node) = self.node else { return true };
         let is_other = |leader: NodeId| leader != node.number && !node.is_down(leader);
         let target = self.target(shard);
@@ -110,7 +110,12 @@ impl<'a> Participants<'a> {
     ///
     /// [`Response::NotLeader`] means that no leader was found and nothing was executed. A deleted shard responds with
     /// [`Response::Moved`] without slots.
-    pub async fn call_leader(self, shard: ShardId, call: &Call, patience: Patience) -> (Response, Option<Replica>) {
+    pub(crate) async fn call_leader(
+        self,
+        shard: ShardId,
+        call: &Call,
+        patience: Patience,
+    ) -> (Response, Option<Replica>) {
         self.call_with_policy(shard, call, patience, ReadPolicy::Lease).await
     }
 
@@ -152,7 +157,13 @@ impl<'a> Participants<'a> {
     }
 
     /// Calls a specific replica, without retries.
-    pub async fn call_replica(self, shard: ShardId, replica: &Replica, call: &Call, answer_by: Instant) -> Response {
+    pub(crate) async fn call_replica(
+        self,
+        shard: ShardId,
+        replica: &Replica,
+        call: &Call,
+        answer_by: Instant,
+    ) -> Response {
         match self.target(shard) {
             Some(target) => self.deliver(&target, replica, call, answer_by).await,
             None => Response::NotLeader(None),

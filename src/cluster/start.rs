@@ -28,13 +28,13 @@ use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
 
 pub struct ClusterNodeOptions {
-    pub listener: TcpListener,
-    pub port: u16,
+    pub(crate) listener: TcpListener,
+    pub(crate) port: u16,
     /// The TLS configuration and secrets that authenticate other nodes.
-    pub access: Access,
-    pub factory: ShardFactory,
+    pub(crate) access: Access,
+    pub(crate) factory: ShardFactory,
     /// The runtime for the bus and the raft groups.
-    pub raft: Handle,
+    pub(crate) raft: Handle,
 }
 
 impl ClusterNode {

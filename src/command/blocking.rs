@@ -163,17 +163,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// `None` means no timeout.
-    pub timeout_ms: Option<u64>,
+    pub(crate) timeout_ms: Option<u64>,
     /// The type of value that can unblock the request.
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// The request blocks on at most this many of its keys, starting with the first.
-    pub keys_max: usize,
+    pub(crate) keys_max: usize,
 }
 
 impl Waiting {
     /// Returns how a request blocks if no data is available. Returns `None` if the request is non-blocking, or if its
     /// timeout is invalid, which the handler then rejects.
-    pub fn of(spec: &CommandSpec, args: &[&[u8]]) -> Option<Self> {
+    pub(crate) fn of(spec: &CommandSpec, args: &[&[u8]]) -> Option<Self> {
         let Waits { timeout: at, kind, keys_max } = spec.waits?;
         let timeout_ms = match at {
             TimeoutArg::Last => timeout(args.last()?).ok()?,
@@ -183,7 +183,7 @@ impl Waiting {
         Some(Self { timeout_ms, kind, keys_max })
     }
 
-    pub fn keys<'a>(&self, spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    pub(crate) fn keys<'a>(&self, spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let keys = keys_of(spec, args).unwrap_or_default();
         keys.iter().take(self.keys_max).map(|&(index, _)| args[index]).collect()
     }

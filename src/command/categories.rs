@@ -7,9 +7,9 @@ use crate::types::EXTENSIONS;
 
 /// A set of commands that an ACL rule can name, such as `@read`.
 #[derive(Clone, Copy, Debug)]
-pub struct Category {
+pub(crate) struct Category {
     /// Includes the leading `@`.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// Tests for membership, given a command and its flags or those of its subcommand.
     test: fn(&CommandSpec, Flags) -> bool,
 }
@@ -19,7 +19,7 @@ const fn category(name: &'static str, test: fn(&CommandSpec, Flags) -> bool) -> 
 }
 
 /// All categories, in Redis's order.
-pub static CATEGORIES: LazyLock<Vec<Category>> = LazyLock::new(|| {
+pub(crate) static CATEGORIES: LazyLock<Vec<Category>> = LazyLock::new(|| {
     let extensions = EXTENSIONS.iter().map(|entry| category(entry.identity.category, |_, _| false));
     BUILT_IN.iter().copied().chain(extensions).collect()
 });
@@ -61,12 +61,12 @@ fn is_data_access(spec: &CommandSpec) -> bool {
 
 impl Category {
     /// Looks up a category by its case-insensitive name, without the `@`.
-    pub fn find(name: &[u8]) -> Option<&'static Self> {
+    pub(crate) fn find(name: &[u8]) -> Option<&'static Self> {
         CATEGORIES.iter().find(|category| category.name.as_bytes()[1..].eq_ignore_ascii_case(name))
     }
 
     /// Returns whether the command, or the given subcommand, is in the category.
-    pub fn contains(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>) -> bool {
+    pub(crate) fn contains(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>) -> bool {
         match subcommand {
             _ if matches!(spec.group, Group::Extension(id) if id.identity().category == self.name) => true,
             Some(subcommand) => (self.test)(spec, subcommand.flags),
@@ -78,7 +78,7 @@ impl Category {
 }
 
 /// Returns a command's name as used in ACL rules and errors, such as `get` or `config|set`.
-pub fn full_name(spec: &CommandSpec, subcommand: Option<&Subcommand>) -> String {
+pub(crate) fn full_name(spec: &CommandSpec, subcommand: Option<&Subcommand>) -> String {
     match subcommand {
         Some(subcommand) => format!("{}|{}", spec.name, subcommand.name).to_ascii_lowercase(),
         None => spec.name.to_ascii_lowercase(),

@@ -57,7 +57,7 @@ pub struct ReadContext<'a> {
 
 impl<'a> ReadContext<'a> {
     /// Returns `now` on the wall clock.
-    pub fn wall(&self) -> UnixMs {
+    pub(crate) fn wall(&self) -> UnixMs {
         self.shared.clock_step.on_wall_clock(self.now)
     }
 
@@ -72,7 +72,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns the number of keys in scope in the selected database, including expired keys that are not yet removed.
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         match self.scope.filter(|&scope| scope != self.store.owned()) {
             Some(scope) => self.store.keys_in_slots(self.db, scope) as usize,
             None => self.store.engines_of(self.db).map(|(_, engine)| engine.len(self.db) as usize).sum(),
@@ -80,7 +80,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns whether the key's slot is in `scope`. Always true without a scope.
-    pub fn is_in_scope(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_in_scope(&self, key: &[u8]) -> bool {
         self.scope.is_none_or(|scope| scope.contains(slot_of(key)))
     }
 
@@ -152,7 +152,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns a key's type and expiry, counting a hit or a miss and updating the access time.
-    pub fn lookup_meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
+    pub(crate) fn lookup_meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
         let at = self.at(key);
         let found = self.count(self.meta_at(at)?);
         if self.touch && found.is_some() {
@@ -168,7 +168,7 @@ impl<'a> ReadContext<'a> {
         Ok(found)
     }
 
-    pub fn with_rng<T>(&self, body: impl FnOnce(&mut Rng) -> T) -> T {
+    pub(crate) fn with_rng<T>(&self, body: impl FnOnce(&mut Rng) -> T) -> T {
         let mut rng = self.rng.get();
         let result = body(&mut rng);
         self.rng.set(rng);
@@ -186,11 +186,11 @@ pub struct WriteContext<'a> {
     pub level: Level,
     pub shared: &'a Shared,
     /// The first argument and its hash slot, if the slot has already been computed.
-    pub first_argument: Option<(&'a [u8], Slot)>,
+    pub(crate) first_argument: Option<(&'a [u8], Slot)>,
     /// Seeded from the log entry, so it is the same on every replica.
     pub rng: &'a mut Rng,
     /// Set by a multi-key command that changed only this key. With `None`, all declared write keys count as changed.
-    pub only_changed: Option<Vec<u8>>,
+    pub(crate) only_changed: Option<Vec<u8>>,
     /// Number of changes made, for `rdb_changes_since_last_save`. If it is 0, the write causes no key events, and
     /// a command on keys is not propagated to Redis replicas unless it records `effects`.
     pub dirty: u64,
@@ -199,9 +199,9 @@ pub struct WriteContext<'a> {
     /// Set by a blocking command, or one that shares its handler, if it found nothing to pop or read.
     pub found_nothing: bool,
     /// The keyspace events that the handler has recorded, not yet filtered by class. Empty while notifications are off.
-    pub notifications: Vec<Notification>,
+    pub(crate) notifications: Vec<Notification>,
     /// The effects that the handler has recorded. `None` unless a Redis replica needs them.
-    pub effects: Option<Box<Effects>>,
+    pub(crate) effects: Option<Box<Effects>>,
     /// Restricts a command over all keys, such as FLUSHDB, to these slots. The shard owns them, and may own others too.
     pub scope: Option<&'a SlotSet>,
 }
@@ -230,7 +230,7 @@ impl<'a> WriteContext<'a> {
 
     /// Returns `now` on the wall clock.
     #[inline]
-    pub fn wall(&self) -> UnixMs {
+    pub(crate) fn wall(&self) -> UnixMs {
         self.shared.clock_step.on_wall_clock(self.now)
     }
 
@@ -299,7 +299,7 @@ impl<'a> WriteContext<'a> {
 
     /// Records an encoded request that Redis replicas execute instead of this command.
     #[inline]
-    pub fn effect(&mut self, request: impl FnOnce() -> Vec<u8>) {
+    pub(crate) fn effect(&mut self, request: impl FnOnce() -> Vec<u8>) {
         if let Some(effects) = &mut self.effects {
             effects.push_encoded(self.db, request);
         }
@@ -311,7 +311,7 @@ impl<'a> WriteContext<'a> {
     }
 
     #[inline]
-    pub fn notify_in(&mut self, db: Db, class: EventClass, name: &'static str, key: &[u8]) {
+    pub(crate) fn notify_in(&mut self, db: Db, class: EventClass, name: &'static str, key: &[u8]) {
         if self.shared.events.is_on() {
             self.notifications.push(Notification::new(class, name, db, key));
         }
@@ -319,19 +319,19 @@ impl<'a> WriteContext<'a> {
 
     /// Records a `keymiss` event for an absent key that the command would have changed. The shard generates these
     /// events itself for keys that the command only reads.
-    pub fn notify_miss(&mut self, key: &[u8]) {
+    pub(crate) fn notify_miss(&mut self, key: &[u8]) {
         self.notify(EventClass::KeyMiss, "keymiss", key);
     }
 
     /// Records an event that removed elements from a collection, followed by `del` if the collection is now empty.
     #[inline]
-    pub fn notify_removal(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
+    pub(crate) fn notify_removal(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.notify(class, name, key);
         self.notify_if_emptied(key);
     }
 
     #[inline]
-    pub fn notify_field(&mut self, name: &'static str, key: &[u8], field: &[u8]) {
+    pub(crate) fn notify_field(&mut self, name: &'static str, key: &[u8], field: &[u8]) {
         if self.shared.events.is_on() {
             Notification::add_field(&mut self.notifications, self.shared.events, (name, self.db, key), field);
         }
@@ -339,7 +339,7 @@ impl<'a> WriteContext<'a> {
 
     /// Records `del` if a collection that the command changed no longer exists.
     #[inline]
-    pub fn notify_if_emptied(&mut self, key: &[u8]) {
+    pub(crate) fn notify_if_emptied(&mut self, key: &[u8]) {
         if self.shared.events.has(EventClass::Generic) && matches!(self.meta(key), Ok(None)) {
             self.notify(EventClass::Generic, "del", key);
         }
@@ -381,7 +381,7 @@ impl<'a> WriteContext<'a> {
     }
 
     /// Rejects a string length above `proto-max-bulk-len`.
-    pub fn check_string_length(&self, length: u64) -> Result<(), CommandError> {
+    pub(crate) fn check_string_length(&self, length: u64) -> Result<(), CommandError> {
         if length > self.shared.bulk_max_bytes.unsigned_abs() {
             return Err(STRING_TOO_LONG);
         }

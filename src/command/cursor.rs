@@ -13,11 +13,11 @@ impl<'a> Cursor<'a> {
         Self { args, next: first }
     }
 
-    pub fn remaining(&self) -> usize {
+    pub(crate) fn remaining(&self) -> usize {
         self.args.len().saturating_sub(self.next)
     }
 
-    pub fn next_arg(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn next_arg(&mut self) -> Option<&'a [u8]> {
         let arg = self.args.get(self.next)?;
         self.next += 1;
         Some(arg)
@@ -33,7 +33,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// If the next argument equals `word`, ignoring case, consumes it and returns true.
-    pub fn accept(&mut self, word: &str) -> bool {
+    pub(crate) fn accept(&mut self, word: &str) -> bool {
         let matched = self.args.get(self.next).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         self.next += usize::from(matched);
         matched

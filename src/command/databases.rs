@@ -84,7 +84,7 @@ impl CommandSpec {
     }
 
     /// Returns whether this is SWAPDB, which must take effect on all slots atomically.
-    pub fn is_swap(&self) -> bool {
+    pub(crate) fn is_swap(&self) -> bool {
         self.name == "SWAPDB"
     }
 }
@@ -156,7 +156,7 @@ fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     Ok(())
 }
 
-pub enum Replacement {
+pub(crate) enum Replacement {
     /// Empties the databases in this range.
     Flush(std::ops::Range<u16>),
     /// Swaps two distinct databases.
@@ -165,7 +165,7 @@ pub enum Replacement {
 
 impl Replacement {
     /// Returns `None` for other commands, for invalid arguments, and for swapping a database with itself.
-    pub fn of((spec, db, args): (&CommandSpec, Db, &[&[u8]]), databases: u16) -> Option<Self> {
+    pub(crate) fn of((spec, db, args): (&CommandSpec, Db, &[&[u8]]), databases: u16) -> Option<Self> {
         match spec.name {
             "SWAPDB" => parse_pair(args, databases).ok().filter(|(a, b)| a != b).map(|(a, b)| Self::Swap(a, b)),
             "FLUSHDB" => check_mode(args).ok().map(|()| Self::Flush(db.0..db.0 + 1)),

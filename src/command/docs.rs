@@ -17,7 +17,7 @@ use crate::resp::Reply;
 use crate::types::glob;
 use entry::Entry;
 
-pub use help::help;
+pub(crate) use help::help;
 pub use page::commands_page;
 
 /// Executes `COMMAND` or a subcommand. `args[0]` is `COMMAND` itself. The caller must have checked the arity.

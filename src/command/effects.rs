@@ -14,7 +14,7 @@ use crate::types::{ClockStep, Db, UnixMs};
 
 /// Encoded requests in order, each with its database.
 #[derive(Default)]
-pub struct Effects {
+pub(crate) struct Effects {
     requests: Vec<(Db, Vec<u8>)>,
     bytes: usize,
     /// Set if a request was dropped, which makes the others useless.
@@ -24,23 +24,23 @@ pub struct Effects {
 }
 
 /// Encodes a request as a RESP array.
-pub fn request(args: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn request(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     Reply::new(&mut bytes, Protocol::Resp2).strings(args);
     bytes
 }
 
-pub fn word(value: impl std::fmt::Display) -> Vec<u8> {
+pub(crate) fn word(value: impl std::fmt::Display) -> Vec<u8> {
     value.to_string().into_bytes()
 }
 
 impl Effects {
-    pub fn push(&mut self, db: Db, args: &[&[u8]]) {
+    pub(crate) fn push(&mut self, db: Db, args: &[&[u8]]) {
         self.push_encoded(db, || request(args));
     }
 
     /// Adds an encoded request. If the buffer is already over its size limit, marks the effects incomplete instead.
-    pub fn push_encoded(&mut self, db: Db, request: impl FnOnce() -> Vec<u8>) {
+    pub(crate) fn push_encoded(&mut self, db: Db, request: impl FnOnce() -> Vec<u8>) {
         if self.is_incomplete || self.bytes > EFFECTS_MAX_BYTES {
             return self.give_up();
         }
@@ -50,12 +50,12 @@ impl Effects {
     }
 
     /// Discards all requests and marks the effects incomplete, for a change that could not be recorded.
-    pub fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         *self = Self { is_incomplete: true, ..Self::default() };
     }
 
     /// Adds the effects of later writes.
-    pub fn append(&mut self, mut later: Self) {
+    pub(crate) fn append(&mut self, mut later: Self) {
         self.skipped.append(&mut later.skipped);
         match later.take() {
             Some(requests) => requests.into_iter().for_each(|(db, request)| self.push_encoded(db, || request)),
@@ -64,17 +64,17 @@ impl Effects {
     }
 
     /// Takes all requests. Returns `None` if they are incomplete.
-    pub fn take(&mut self) -> Option<Vec<(Db, Vec<u8>)>> {
+    pub(crate) fn take(&mut self) -> Option<Vec<(Db, Vec<u8>)>> {
         let Self { requests, is_incomplete, .. } = std::mem::take(self);
         (!is_incomplete).then_some(requests)
     }
 
-    pub fn take_skipped(&mut self) -> BTreeSet<String> {
+    pub(crate) fn take_skipped(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.skipped)
     }
 
     /// Returns whether the key has a type that Redis cannot load. If so, adds the key to `skipped`.
-    pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
+    pub(crate) fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
             Some(Kind::Extension(id)) if !id.identity().is_portable() => {
                 self.skipped.insert(rdb::describe_unportable(at.db, at.key, id.identity()));
@@ -85,7 +85,13 @@ impl Effects {
     }
 
     /// Adds a RESTORE of the key's whole value, or a DEL if the key is absent or Redis cannot load the value.
-    pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs, step: ClockStep) -> StorageResult<()> {
+    pub(crate) fn push_value(
+        &mut self,
+        store: &Store,
+        at: Address<'_>,
+        now: UnixMs,
+        step: ClockStep,
+    ) -> StorageResult<()> {
         if self.skip_unportable(store, at, now)? {
             self.push(at.db, &[b"DEL", at.key]);
             return Ok(());

@@ -23,7 +23,7 @@ pub enum CommandError {
     Left,
 }
 
-pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// The result of a handler. On success, the reply is in the reply buffer.
 pub type CommandResult = Result<(), CommandError>;
@@ -41,29 +41,29 @@ pub enum CommandOutcome {
 
 impl CommandOutcome {
     #[inline]
-    pub fn error(&self) -> Option<&CommandError> {
+    pub(crate) fn error(&self) -> Option<&CommandError> {
         if let Self::Failed(error) = self { Some(error) } else { None }
     }
 
     #[inline]
-    pub fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         matches!(self, Self::Failed(CommandError::Left))
     }
 }
 
-pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
+pub(crate) const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
 /// The error for a command that may need more memory, while usage is above `maxmemory` or its keyspace is full.
-pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-pub const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
-pub const NOT_FLOAT: CommandError = CommandError::Static("ERR value is not a valid float");
-pub const NEGATIVE_COUNT: CommandError = CommandError::Static("ERR value is out of range, must be positive");
-pub const STRING_TOO_LONG: CommandError =
+pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(crate) const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
+pub(crate) const NOT_FLOAT: CommandError = CommandError::Static("ERR value is not a valid float");
+pub(crate) const NEGATIVE_COUNT: CommandError = CommandError::Static("ERR value is out of range, must be positive");
+pub(crate) const STRING_TOO_LONG: CommandError =
     CommandError::Static("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-pub const NO_SUCH_KEY: CommandError = CommandError::Static("ERR no such key");
+pub(crate) const NO_SUCH_KEY: CommandError = CommandError::Static("ERR no such key");
 
 impl CommandError {
     /// Returns whether every replica gets the same error. If not, the shard must stop.
-    pub fn is_deterministic(&self) -> bool {
+    pub(crate) fn is_deterministic(&self) -> bool {
         match self {
             Self::Static(_) | Self::OwnLimit(_) | Self::Text(_) | Self::Left => true,
             Self::Storage(error) => error.is_deterministic(),
@@ -77,7 +77,7 @@ pub fn arity_error(name: &str) -> CommandError {
 }
 
 /// Returns the error for a number out of range. The ungrammatical message is copied from Redis.
-pub fn not_between(min: i64, max: i64) -> CommandError {
+pub(crate) fn not_between(min: i64, max: i64) -> CommandError {
     CommandError::Text(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
@@ -125,7 +125,7 @@ fn one_line(text: String) -> String {
 }
 
 /// Returns the error for a subcommand that is unknown or has the wrong number of arguments.
-pub fn wrong_subcommand(args: &[&[u8]]) -> CommandError {
+pub(crate) fn wrong_subcommand(args: &[&[u8]]) -> CommandError {
     let name = args[1];
     let shown = String::from_utf8_lossy(&name[..name.len().min(QUOTED_MAX_BYTES)]);
     let command = String::from_utf8_lossy(args[0]).to_ascii_uppercase();

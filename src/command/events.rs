@@ -28,7 +28,7 @@ pub enum EventClass {
 /// A kind of notification channel. The discriminant is its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy)]
 #[repr(u8)]
-pub enum EventChannel {
+pub(crate) enum EventChannel {
     Keyspace = b'K',
     Keyevent = b'E',
     Subkeyspace = b'S',
@@ -42,7 +42,7 @@ pub enum EventChannel {
 pub struct EventFilter(u32);
 
 impl EventFilter {
-    pub const OFF: Self = Self(0);
+    pub(crate) const OFF: Self = Self(0);
 
     #[inline]
     fn bit(letter: u8) -> u32 {
@@ -55,56 +55,61 @@ impl EventFilter {
     }
 
     /// Parses the setting. The filter is [off](Self::OFF) unless it has at least one class and one kind of channel.
-    pub fn parse(letters: &str) -> Self {
+    pub(crate) fn parse(letters: &str) -> Self {
         let bits = letters.replace('A', "g$lshztxed").bytes().fold(0, |bits, letter| bits | Self::bit(letter));
         let channels = Self::bit(b'K') | Self::bit(b'E') | Self::subkey_bits();
         if bits & channels == 0 || bits & !channels == 0 { Self::OFF } else { Self(bits) }
     }
 
     #[must_use]
-    pub fn union(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
     #[inline]
-    pub fn is_on(self) -> bool {
+    pub(crate) fn is_on(self) -> bool {
         self != Self::OFF
     }
 
     #[inline]
-    pub fn has(self, class: EventClass) -> bool {
+    pub(crate) fn has(self, class: EventClass) -> bool {
         self.is_on() && self.0 & Self::bit(class as u8) != 0
     }
 
-    pub fn has_channel(self, channel: EventChannel) -> bool {
+    pub(crate) fn has_channel(self, channel: EventChannel) -> bool {
         self.0 & Self::bit(channel as u8) != 0
     }
 
     /// Returns whether hash events must list the affected fields.
     #[inline]
-    pub fn names_fields(self) -> bool {
+    pub(crate) fn names_fields(self) -> bool {
         self.has(EventClass::Hash) && self.0 & Self::subkey_bits() != 0
     }
 }
 
 /// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notification {
-    pub class: EventClass,
-    pub name: &'static str,
-    pub db: Db,
-    pub key: Vec<u8>,
+pub(crate) struct Notification {
+    pub(crate) class: EventClass,
+    pub(crate) name: &'static str,
+    pub(crate) db: Db,
+    pub(crate) key: Vec<u8>,
     /// The affected hash fields. Empty unless the filter [requires them](EventFilter::names_fields).
-    pub fields: Vec<Vec<u8>>,
+    pub(crate) fields: Vec<Vec<u8>>,
 }
 
 impl Notification {
-    pub fn new(class: EventClass, name: &'static str, db: Db, key: &[u8]) -> Self {
+    pub(crate) fn new(class: EventClass, name: &'static str, db: Db, key: &[u8]) -> Self {
         Self { class, name, db, key: key.to_vec(), fields: Vec::new() }
     }
 
     /// Appends an event for a hash field. Consecutive events with the same name and key are merged.
-    pub fn add_field(events: &mut Vec<Self>, filter: EventFilter, event: (&'static str, Db, &[u8]), field: &[u8]) {
+    pub(crate) fn add_field(
+        events: &mut Vec<Self>,
+        filter: EventFilter,
+        event: (&'static str, Db, &[u8]),
+        field: &[u8],
+    ) {
         if events.last().is_none_or(|last| (last.name, last.db, &last.key[..]) != event) {
             events.push(Self::new(EventClass::Hash, event.0, event.1, event.2));
         }

@@ -133,7 +133,7 @@ impl CommandSpec {
     }
 
     /// Returns the maximum number of elements that a push adds, given the number of arguments after its key.
-    pub fn pushed_elements(&self, operands: usize) -> usize {
+    pub(crate) fn pushed_elements(&self, operands: usize) -> usize {
         match self.group {
             Group::SortedSet | Group::Geo => operands / 2,
             _ if self.flags.has(Flags::PUSHES) => operands,

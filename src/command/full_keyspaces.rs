@@ -16,7 +16,7 @@ impl CommandSpec {
     /// Returns the command whose flags decide whether this request is rejected for lack of space. A subcommand that
     /// needs memory, such as XGROUP CREATE, is treated as SET, because its container command lacks the `DENYOOM` flag.
     #[inline]
-    pub fn judged_as(&self, args: &[&[u8]]) -> &Self {
+    pub(crate) fn judged_as(&self, args: &[&[u8]]) -> &Self {
         match args.get(1).and_then(|name| find_subcommand(self, name)) {
             Some(subcommand) if subcommand.flags.has(Flags::DENYOOM) => super::find(b"SET").expect("the table has SET"),
             _ => self,
@@ -29,7 +29,7 @@ impl CommandSpec {
 ///
 /// For a command that moves a value, only the destination counts, so such a command can drain a full keyspace. RENAME,
 /// MOVE and SMOVE do not increase the node's memory usage, but they do increase that of the destination keyspace.
-pub fn adds_to_full_keyspace(
+pub(crate) fn adds_to_full_keyspace(
     (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
     full_keyspace_of: impl Fn(Db, &[u8]) -> Option<usize>,
 ) -> bool {
@@ -57,31 +57,31 @@ struct Keyspace {
 
 /// The keyspaces that were full at some instant, plus the non-full keyspaces nested under their prefixes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FullKeyspaces(Vec<Keyspace>);
+pub(crate) struct FullKeyspaces(Vec<Keyspace>);
 
 impl FullKeyspaces {
-    pub const NONE: &'static Self = &Self(Vec::new());
+    pub(crate) const NONE: &'static Self = &Self(Vec::new());
 
     /// Builds the list from `(db, prefix, is_full)` of every keyspace. `all` must have the longest prefixes first.
-    pub fn of<'k>(all: impl Iterator<Item = (Db, &'k [u8], bool)> + Clone) -> Self {
+    pub(crate) fn of<'k>(all: impl Iterator<Item = (Db, &'k [u8], bool)> + Clone) -> Self {
         let full = PrefixIndex::new(all.clone().filter_map(|(db, prefix, is_full)| is_full.then_some((db, prefix))));
         let relevant = all.filter(|&(db, prefix, _)| full.longest(db, prefix).is_some());
         Self(relevant.map(|(db, prefix, is_full)| Keyspace { db, is_full, prefix: prefix.to_vec() }).collect())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns whether a command may add data to one of the full keyspaces.
-    pub fn refuses(&self, command: (&CommandSpec, Db, &[&[u8]])) -> bool {
+    pub(crate) fn refuses(&self, command: (&CommandSpec, Db, &[&[u8]])) -> bool {
         adds_to_full_keyspace(command, |db, key| {
             let position = self.0.iter().position(|keyspace| keyspace.db == db && key.starts_with(&keyspace.prefix));
             position.filter(|&position| self.0[position].is_full)
         })
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for Keyspace { db, is_full, prefix } in &self.0 {
             out.extend(db.0.to_le_bytes());
@@ -91,7 +91,7 @@ impl FullKeyspaces {
         out
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut reader, mut all) = (Reader::new(bytes, "list of full keyspaces"), Vec::new());
         while reader.remaining() > 0 {
             all.push(Keyspace { db: Db(reader.u16()?), is_full: reader.u8()? != 0, prefix: reader.sized()?.to_vec() });

@@ -8,11 +8,11 @@ use crate::types::Slot;
 use crate::types::slot::slot_of;
 
 /// The argument index of each key, and how the command accesses it.
-pub type KeyPositions = SmallVec<[(usize, Access); 4]>;
+pub(crate) type KeyPositions = SmallVec<[(usize, Access); 4]>;
 
 /// Returns the positions of a request's keys. `args[0]` is the command name. The caller must have checked the arity.
 /// Fails if a key count such as `numkeys` is invalid, or a required keyword such as `STREAMS` is missing.
-pub fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, CommandError> {
+pub(crate) fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, CommandError> {
     let specs = match args.get(1).and_then(|name| find_subcommand(spec, name)) {
         Some(subcommand) => subcommand.keys,
         None => spec.keys,
@@ -26,7 +26,7 @@ pub fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, Comma
 
 /// Returns the request's slot if its only key is the first argument, as for most commands.
 #[inline]
-pub fn slot_of_only_key(spec: &CommandSpec, args: &[&[u8]]) -> Option<Slot> {
+pub(crate) fn slot_of_only_key(spec: &CommandSpec, args: &[&[u8]]) -> Option<Slot> {
     matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }]).then(|| slot_of(args[1]))
 }
 

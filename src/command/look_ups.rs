@@ -7,7 +7,11 @@ use crate::storage::rows::ValuePart;
 use crate::types::number::parse_i64;
 
 /// Visits each key of a request, once for each part of its value that the command probably reads.
-pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: impl FnMut(&'a [u8], ValuePart<'a>)) {
+pub(crate) fn for_each_look_up<'a>(
+    spec: &CommandSpec,
+    args: &[&'a [u8]],
+    mut visit: impl FnMut(&'a [u8], ValuePart<'a>),
+) {
     let reads_more = spec.is_write() || spec.complexity != "O(1)";
     let members = named_members(spec, args);
     let (is_ranked, reads_ends) = match spec.group {

@@ -36,17 +36,17 @@
 //! `script/legacy/names.rs`, so that scripts in older entries do not know it.
 
 mod blocking;
-pub mod categories;
-pub mod context;
-pub mod cursor;
+pub(crate) mod categories;
+pub(crate) mod context;
+pub(crate) mod cursor;
 pub mod docs;
-pub mod effects;
+pub(crate) mod effects;
 pub mod error;
-pub mod events;
+pub(crate) mod events;
 pub mod extension;
-pub mod key_positions;
-pub mod renames;
-pub mod spec;
+pub(crate) mod key_positions;
+pub(crate) mod renames;
+pub(crate) mod spec;
 pub mod table;
 
 mod bitmaps;
@@ -82,27 +82,27 @@ mod syntax;
 mod text;
 mod zsets;
 
-pub use blocking::Waiting;
-pub use bloom::filter_chunks;
+pub(crate) use blocking::Waiting;
+pub(crate) use bloom::filter_chunks;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
-pub use databases::Replacement;
+pub(crate) use databases::Replacement;
 pub(crate) use databases::flushes_whole_databases;
-pub use error::{CommandError, CommandOutcome};
-pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
-pub use key_positions::{keys_of, slot_of_only_key};
+pub use error::CommandError;
+pub(crate) use error::CommandOutcome;
+pub(crate) use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
+pub(crate) use key_positions::{keys_of, slot_of_only_key};
 pub(crate) use keys::prefix_walk;
-pub use keys::{database, slot_walk};
+pub(crate) use keys::{database, slot_walk};
 pub(crate) use lists::move_ends;
-pub use look_ups::for_each_look_up;
+pub(crate) use look_ups::for_each_look_up;
 pub(crate) use ranges::Options as KeyRangeOptions;
-pub use ranges::visit_key_range;
+pub(crate) use ranges::visit_key_range;
 pub(crate) use scan::Options as ScanOptions;
-pub use scripts::{SCRIPT_CALLS, split_keys};
-pub use sort::options::SortOption;
-pub use sort::pattern::field_of_pattern;
-pub use spec::{
-    Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, Holds,
-    KeySpec, MultiKey, ServerCommand, Shards, Subcommand, find_subcommand,
-};
-pub use table::{find, looked_up_arguments};
+pub(crate) use scripts::{SCRIPT_CALLS, split_keys};
+pub(crate) use sort::options::SortOption;
+pub(crate) use sort::pattern::field_of_pattern;
+pub(crate) use spec::{Access, Combine, Databases, Growth, Holds, KeySpec, Shards, Subcommand};
+pub use spec::{CommandSpec, Flags, Group, Handler, MultiKey, ServerCommand, find_subcommand};
+pub use table::find;
+pub(crate) use table::looked_up_arguments;

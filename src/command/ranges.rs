@@ -52,14 +52,14 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 ];
 
 impl CommandSpec {
-    pub fn is_key_range(&self) -> bool {
+    pub(crate) fn is_key_range(&self) -> bool {
         matches!(self.name, "KEYRANGE" | "KEYCOUNT")
     }
 }
 
 /// Visits the keys of a KEYRANGE or KEYCOUNT, in order within each engine. Only keys for which `visit` returns true
 /// count towards LIMIT, which applies per engine. Fails on invalid arguments or an unordered engine.
-pub fn visit_key_range(
+pub(crate) fn visit_key_range(
     ctx: &ReadContext<'_>,
     (command, args): (&str, &[&[u8]]),
     visit: &mut dyn FnMut(&[u8], Kind) -> bool,

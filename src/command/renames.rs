@@ -13,7 +13,7 @@ use super::table;
 use crate::codec::{Reader, push_sized};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RenameError {
+pub(crate) enum RenameError {
     #[error("no such command")]
     Unknown,
     #[error("the new name is already that of a command")]
@@ -26,7 +26,7 @@ pub struct Renames(Vec<(&'static CommandSpec, Vec<u8>)>);
 
 impl Renames {
     /// Renames the command that is currently called `from`, or disables it if `to` is empty.
-    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), RenameError> {
+    pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), RenameError> {
         let spec = self.find(from).ok_or(RenameError::Unknown)?;
         if self.find(to).is_some_and(|other| !std::ptr::eq(other, spec)) {
             return Err(RenameError::Taken);
@@ -38,7 +38,7 @@ impl Renames {
 
     /// Looks up a command by its current name, ignoring case.
     #[inline]
-    pub fn find(&self, name: &[u8]) -> Option<&'static CommandSpec> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<&'static CommandSpec> {
         match self.0.iter().find(|(_, new)| new.eq_ignore_ascii_case(name) && !name.is_empty()) {
             Some((spec, _)) => Some(*spec),
             None => table::find(name).filter(|spec| self.name_of(spec).is_none()),
@@ -47,24 +47,24 @@ impl Renames {
 
     /// Returns the command's new name if it was renamed, or an empty name if it is disabled.
     #[inline]
-    pub fn name_of(&self, spec: &CommandSpec) -> Option<&[u8]> {
+    pub(crate) fn name_of(&self, spec: &CommandSpec) -> Option<&[u8]> {
         self.0.iter().find(|(other, _)| std::ptr::eq(*other, spec)).map(|(_, name)| name.as_slice())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn enabled(&self) -> impl Iterator<Item = &'static CommandSpec> {
+    pub(crate) fn enabled(&self) -> impl Iterator<Item = &'static CommandSpec> {
         table::all().filter(|spec| !self.name_of(spec).is_some_and(<[u8]>::is_empty))
     }
 
     /// Returns whether a command was renamed to a declared name. If so, the names in a script's source can mislead.
-    pub fn reuses_names(&self) -> bool {
+    pub(crate) fn reuses_names(&self) -> bool {
         self.0.iter().any(|(_, name)| table::find(name).is_some())
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for (spec, name) in &self.0 {
             push_sized(&mut out, spec.name.as_bytes());
@@ -74,7 +74,7 @@ impl Renames {
     }
 
     /// Decodes renames. Skips commands that only a newer build has, since no script can call them on this node.
-    pub fn decode(bytes: &[u8]) -> Self {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
         let mut reader = Reader::new(bytes, "renames");
         let pairs = std::iter::from_fn(|| Some((reader.sized().ok()?, reader.sized().ok()?)));
         Self(pairs.filter_map(|(declared, name)| Some((table::find(declared)?, name.to_vec()))).collect())

@@ -40,7 +40,7 @@ const fn call_args(first: &'static str) -> [Arg; 4] {
 }
 
 /// The commands that run a script. The log stores indexes into this array, so its order must not change.
-pub static SCRIPT_CALLS: [CommandSpec; 6] = [
+pub(crate) static SCRIPT_CALLS: [CommandSpec; 6] = [
     CommandSpec { name: "EVAL", since: "2.6.0", summary: "Runs a Lua script.", args: &call_args("script"), ..CALL },
     CommandSpec {
         name: "EVALSHA",
@@ -184,7 +184,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 ];
 
 /// Splits the arguments of EVAL or a similar command into keys and other arguments. Fails if `numkeys` is invalid.
-pub fn split_keys<T: AsRef<[u8]>>(args: &[T]) -> Result<(&[T], &[T]), CommandError> {
+pub(crate) fn split_keys<T: AsRef<[u8]>>(args: &[T]) -> Result<(&[T], &[T]), CommandError> {
     let count = parse_i64(args[2].as_ref()).ok_or(NOT_INTEGER)?;
     let count = usize::try_from(count).or(Err(CommandError::Static("ERR Number of keys can't be negative")))?;
     args[3..]

@@ -5,8 +5,8 @@ use smallvec::SmallVec;
 use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult};
 pub use super::flags::Flags;
-pub use super::holds::Holds;
-pub use super::syntax::{Arg, ArgKind};
+pub(crate) use super::holds::Holds;
+pub(crate) use super::syntax::{Arg, ArgKind};
 use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::resp::Reply;
 use crate::storage::Kind;
@@ -19,7 +19,7 @@ pub struct CommandSpec {
     /// In upper case.
     pub name: &'static str,
     /// The version of Redis, a Redis module, Valkey or kvorum that introduced the command.
-    pub since: &'static str,
+    pub(crate) since: &'static str,
     pub group: Group,
     pub arity: Arity,
     pub flags: Flags,
@@ -29,16 +29,16 @@ pub struct CommandSpec {
     pub databases: Databases,
     /// How the command blocks, if it can wait for data in its keys.
     pub waits: Option<Waits>,
-    pub growth: Growth,
+    pub(crate) growth: Growth,
     /// Only for writes. Reads are stopped when the memory runs out.
     pub holds: Holds,
     pub summary: &'static str,
     /// Time complexity in big-O notation, as in Redis's documentation.
-    pub complexity: &'static str,
+    pub(crate) complexity: &'static str,
     pub args: &'static [Arg],
     /// Redis's hints to proxies and clients, such as `nondeterministic_output`.
-    pub tips: &'static [&'static str],
-    pub deprecated: Option<Deprecation>,
+    pub(crate) tips: &'static [&'static str],
+    pub(crate) deprecated: Option<Deprecation>,
     /// Non-empty for a container command such as `CONFIG`.
     pub subcommands: &'static [Subcommand],
     pub handler: Handler,
@@ -46,7 +46,7 @@ pub struct CommandSpec {
 
 impl CommandSpec {
     /// Default field values for table entries. Each entry must set at least its name, arity, summary and handler.
-    pub const BASE: Self = Self {
+    pub(crate) const BASE: Self = Self {
         name: "",
         since: "",
         group: Group::Generic,
@@ -76,25 +76,25 @@ impl CommandSpec {
 
     /// Returns whether the command operates on all keys, and therefore on every slot.
     #[inline]
-    pub fn is_about_all_keys(&self) -> bool {
+    pub(crate) fn is_about_all_keys(&self) -> bool {
         matches!(self.shards, Shards::All(_) | Shards::InTurn | Shards::AnyOne)
     }
 
     /// Returns whether the command can be split by key but its last key lacks a value, as in `MSET a 1 b`. Any shard
     /// can produce the error for such a request.
     #[inline]
-    pub fn lacks_a_value(&self, arg_count: usize) -> bool {
+    pub(crate) fn lacks_a_value(&self, arg_count: usize) -> bool {
         matches!(self.shards, Shards::ByKey { width, .. } if !(arg_count - 1).is_multiple_of(width))
     }
 
     /// Returns whether the command is declared `FAST` or O(1), so that its run time hardly depends on stored values.
     #[inline]
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.flags.has(Flags::FAST) || self.complexity == "O(1)"
     }
 
     /// Returns whether the command is [short](Self::is_short) with these arguments.
-    pub fn is_short_with(&self, args: &[&[u8]]) -> bool {
+    pub(crate) fn is_short_with(&self, args: &[&[u8]]) -> bool {
         self.is_short()
             && !(args.len() > 2 && self.pops_a_count())
             && self.growth.bytes(args) <= SHORT_WRITE_MAX_BYTES as u64
@@ -177,9 +177,9 @@ pub enum Combine {
 }
 
 /// Returns a request's destination database, given the selected database, the number of databases and the arguments.
-pub type DestinationOf = fn(Db, u16, &[&[u8]]) -> Result<Db, CommandError>;
+pub(crate) type DestinationOf = fn(Db, u16, &[&[u8]]) -> Result<Db, CommandError>;
 /// Returns the databases that a request changes as a whole, given the selected database and the arguments.
-pub type DatabasesOf = fn(Db, &[&[u8]]) -> SmallVec<[Db; 2]>;
+pub(crate) type DatabasesOf = fn(Db, &[&[u8]]) -> SmallVec<[Db; 2]>;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Databases {
@@ -194,7 +194,7 @@ pub enum Databases {
 
 /// How much memory a write may add.
 #[derive(Clone, Copy, Debug)]
-pub enum Growth {
+pub(crate) enum Growth {
     /// Roughly the size of its arguments.
     Arguments,
     /// The write extends a string up to an offset argument. The field is 1 for an offset in bytes, 8 for one in bits.
@@ -207,7 +207,7 @@ pub enum Growth {
 
 impl Growth {
     /// Returns an upper estimate of the bytes added beyond the size of the arguments, or `u64::MAX` for `Copy`.
-    pub fn bytes(self, args: &[&[u8]]) -> u64 {
+    pub(crate) fn bytes(self, args: &[&[u8]]) -> u64 {
         let number = |text: &[u8]| parse_i64(text).and_then(|number| u64::try_from(number).ok());
         // In BITFIELD, `#N` means N fields of at most 64 bits each.
         let offset = |arg: &&[u8]| match arg {
@@ -230,15 +230,15 @@ impl Growth {
 /// How a blocking command waits when no data is available.
 #[derive(Clone, Copy, Debug)]
 pub struct Waits {
-    pub timeout: TimeoutArg,
+    pub(crate) timeout: TimeoutArg,
     /// The type of value that can unblock the request.
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// The request blocks on at most this many of its keys, starting with the first.
-    pub keys_max: usize,
+    pub(crate) keys_max: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeoutArg {
+pub(crate) enum TimeoutArg {
     /// The last argument, in seconds.
     Last,
     /// The argument at this index, in seconds.
@@ -248,10 +248,10 @@ pub enum TimeoutArg {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Deprecation {
+pub(crate) struct Deprecation {
     /// The Redis version that deprecated the command.
-    pub since: &'static str,
-    pub replaced_by: &'static str,
+    pub(crate) since: &'static str,
+    pub(crate) replaced_by: &'static str,
 }
 
 /// A subcommand of a container command. It is documented and validated like a command.
@@ -259,20 +259,20 @@ pub struct Deprecation {
 pub struct Subcommand {
     /// In upper case, without the container's name.
     pub name: &'static str,
-    pub since: &'static str,
+    pub(crate) since: &'static str,
     /// Counts the container and subcommand names too.
     pub arity: Arity,
-    pub flags: Flags,
-    pub keys: &'static [KeySpec],
-    pub summary: &'static str,
-    pub complexity: &'static str,
-    pub args: &'static [Arg],
-    pub tips: &'static [&'static str],
+    pub(crate) flags: Flags,
+    pub(crate) keys: &'static [KeySpec],
+    pub(crate) summary: &'static str,
+    pub(crate) complexity: &'static str,
+    pub(crate) args: &'static [Arg],
+    pub(crate) tips: &'static [&'static str],
 }
 
 impl Subcommand {
     /// Default field values, like [`CommandSpec::BASE`].
-    pub const BASE: Self = Self {
+    pub(crate) const BASE: Self = Self {
         name: "",
         since: "",
         arity: Arity(0),
@@ -286,9 +286,9 @@ impl Subcommand {
 }
 
 /// A write handler. `args[0]` is the command name, in any letter case.
-pub type WriteFn = fn(&mut WriteContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
+pub(crate) type WriteFn = fn(&mut WriteContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
 /// A read handler. `args[0]` is the command name, in any letter case.
-pub type ReadFn = fn(&ReadContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
+pub(crate) type ReadFn = fn(&ReadContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
@@ -374,11 +374,11 @@ pub enum ServerCommand {
 pub struct Arity(pub i16);
 
 impl Arity {
-    pub const fn exactly(count: i16) -> Self {
+    pub(crate) const fn exactly(count: i16) -> Self {
         Self(count)
     }
 
-    pub const fn at_least(count: i16) -> Self {
+    pub(crate) const fn at_least(count: i16) -> Self {
         Self(-count)
     }
 
@@ -412,7 +412,7 @@ pub enum Group {
 
 impl Group {
     /// Returns the name of the Redis module that provides these commands, if any.
-    pub fn module(self) -> Option<&'static str> {
+    pub(crate) fn module(self) -> Option<&'static str> {
         if let Self::Extension(id) = self {
             Some(id.identity().module.0)
         } else {
@@ -508,12 +508,12 @@ pub enum KeySpec {
 }
 
 impl KeySpec {
-    pub const fn one(index: i16, access: Access) -> Self {
+    pub(crate) const fn one(index: i16, access: Access) -> Self {
         Self::Range { first: index, last: index, step: 1, access }
     }
 
     /// All arguments from `first` on are keys.
-    pub const fn rest(first: i16, access: Access) -> Self {
+    pub(crate) const fn rest(first: i16, access: Access) -> Self {
         Self::Range { first, last: -1, step: 1, access }
     }
 }

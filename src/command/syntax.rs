@@ -3,21 +3,21 @@
 /// One argument of a command, for `COMMAND DOCS` and the completion hints of redis-cli.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The display name. If empty, `name` is shown.
-    pub display: &'static str,
-    pub kind: ArgKind,
+    pub(crate) display: &'static str,
+    pub(crate) kind: ArgKind,
     /// The keyword that precedes the argument or, for [`ArgKind::Token`], the keyword itself. Empty if there is none.
-    pub token: &'static str,
-    pub optional: bool,
-    pub multiple: bool,
+    pub(crate) token: &'static str,
+    pub(crate) optional: bool,
+    pub(crate) multiple: bool,
     /// The token is repeated with each occurrence of the argument.
-    pub multiple_token: bool,
+    pub(crate) multiple_token: bool,
 }
 
 /// Kinds of argument, as `COMMAND DOCS` names them.
 #[derive(Clone, Copy, Debug)]
-pub enum ArgKind {
+pub(crate) enum ArgKind {
     /// `key`, with the index of its key spec.
     Key(u8),
     String,
@@ -34,64 +34,65 @@ impl Arg {
     const fn new(name: &'static str, kind: ArgKind) -> Self {
         Self { name, display: "", kind, token: "", optional: false, multiple: false, multiple_token: false }
     }
-    pub const COUNT: Self = Self::integer("count").after("COUNT").optional();
-    pub const MATCH: Self = Self::pattern("pattern").after("MATCH").optional();
-    pub const ORDER: Self = Self::one_of("order", &[Self::word("asc", "ASC"), Self::word("desc", "DESC")]).optional();
-    pub const LEFT_OR_RIGHT: &'static [Self] = &[Self::word("left", "LEFT"), Self::word("right", "RIGHT")];
-    pub const MIN_OR_MAX: Self = Self::one_of("where", &[Self::word("min", "MIN"), Self::word("max", "MAX")]);
+    pub(crate) const COUNT: Self = Self::integer("count").after("COUNT").optional();
+    pub(crate) const MATCH: Self = Self::pattern("pattern").after("MATCH").optional();
+    pub(crate) const ORDER: Self =
+        Self::one_of("order", &[Self::word("asc", "ASC"), Self::word("desc", "DESC")]).optional();
+    pub(crate) const LEFT_OR_RIGHT: &'static [Self] = &[Self::word("left", "LEFT"), Self::word("right", "RIGHT")];
+    pub(crate) const MIN_OR_MAX: Self = Self::one_of("where", &[Self::word("min", "MIN"), Self::word("max", "MAX")]);
 
-    pub const fn key(name: &'static str) -> Self {
+    pub(crate) const fn key(name: &'static str) -> Self {
         Self::new(name, ArgKind::Key(0))
     }
     /// A key covered by key spec `index`.
-    pub const fn key_at(name: &'static str, index: u8) -> Self {
+    pub(crate) const fn key_at(name: &'static str, index: u8) -> Self {
         Self::new(name, ArgKind::Key(index))
     }
-    pub const fn string(name: &'static str) -> Self {
+    pub(crate) const fn string(name: &'static str) -> Self {
         Self::new(name, ArgKind::String)
     }
-    pub const fn integer(name: &'static str) -> Self {
+    pub(crate) const fn integer(name: &'static str) -> Self {
         Self::new(name, ArgKind::Integer)
     }
-    pub const fn double(name: &'static str) -> Self {
+    pub(crate) const fn double(name: &'static str) -> Self {
         Self::new(name, ArgKind::Double)
     }
-    pub const fn pattern(name: &'static str) -> Self {
+    pub(crate) const fn pattern(name: &'static str) -> Self {
         Self::new(name, ArgKind::Pattern)
     }
-    pub const fn unix_time(name: &'static str) -> Self {
+    pub(crate) const fn unix_time(name: &'static str) -> Self {
         Self::new(name, ArgKind::UnixTime)
     }
     /// A keyword without a value.
-    pub const fn word(name: &'static str, token: &'static str) -> Self {
+    pub(crate) const fn word(name: &'static str, token: &'static str) -> Self {
         let mut arg = Self::new(name, ArgKind::Token);
         arg.token = token;
         arg
     }
-    pub const fn one_of(name: &'static str, choices: &'static [Arg]) -> Self {
+    pub(crate) const fn one_of(name: &'static str, choices: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::OneOf(choices))
     }
-    pub const fn block(name: &'static str, parts: &'static [Arg]) -> Self {
+    pub(crate) const fn block(name: &'static str, parts: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::Block(parts))
     }
     /// Sets the keyword that precedes the argument.
-    pub const fn after(mut self, token: &'static str) -> Self {
+    pub(crate) const fn after(mut self, token: &'static str) -> Self {
         self.token = token;
         self
     }
-    pub const fn optional(mut self) -> Self {
+    pub(crate) const fn optional(mut self) -> Self {
         self.optional = true;
         self
     }
-    pub const fn multiple(mut self) -> Self {
+    pub(crate) const fn multiple(mut self) -> Self {
         self.multiple = true;
         self
     }
-    pub const fn repeated_token(mut self) -> Self {
+    pub(crate) const fn repeated_token(mut self) -> Self {
         self.multiple_token = true;
         self
     }
-    pub const fn shown_as(mut self, display: &'static str) -> Self {
+    pub(crate) const fn shown_as(mut self, display: &'static str) -> Self {
         self.display = display;
         self
     }

@@ -144,7 +144,7 @@ fn is_named(spec: &CommandSpec, name: &[u8]) -> bool {
 ///
 /// Compares names directly, because using the table would add a second lookup to every pipelined GET and SET.
 #[inline]
-pub fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
+pub(crate) fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
     const LOWER: u32 = 0x2020_2020;
     let start = name.first_chunk().map_or(0, |start| u32::from_le_bytes(*start));
     match &(start | LOWER).to_le_bytes() {
@@ -160,7 +160,7 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
 
 /// Returns a command's position in [`all`], which indexes the statistics tables. Panics for an unknown name.
 #[inline]
-pub fn index_of(spec: &CommandSpec) -> usize {
+pub(crate) fn index_of(spec: &CommandSpec) -> usize {
     let address = std::ptr::from_ref(spec).addr();
     let mut first = 0;
     for family in FAMILIES {

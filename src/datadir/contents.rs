@@ -27,14 +27,14 @@ const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED R
                      node-id ADOPTED SETTING-ASIDE kvorum-upgrading kvorum-users kvorum-users-applied";
 
 /// Returns whether `name` is reserved in a data directory, for one of `FILES`, a data folder or an unfinished RDB file.
-pub fn is_reserved(name: &str) -> bool {
+pub(crate) fn is_reserved(name: &str) -> bool {
     FILES.split(' ').any(|own| own == name.strip_suffix(".tmp").unwrap_or(name))
         || is_data_folder(name)
         || name.starts_with(UNFINISHED_RDB_PREFIX)
 }
 
 /// Returns the shard that a folder with this name belongs to, even if it is partly deleted.
-pub fn shard_of(name: &str) -> Option<ShardId> {
+pub(crate) fn shard_of(name: &str) -> Option<ShardId> {
     let digits = name.strip_suffix(".removed").unwrap_or(name).strip_prefix("shard-")?;
     digits.parse().ok().map(ShardId).filter(|id| id.0.to_string() == digits)
 }
@@ -72,17 +72,17 @@ pub(super) fn delete(directory: &Path) -> Result<(), DataDirError> {
 
 impl DataDir {
     /// Returns whether the last server that used the directory was a cache.
-    pub fn was_cache(&self) -> Result<bool, DataDirError> {
+    pub(crate) fn was_cache(&self) -> Result<bool, DataDirError> {
         is_cache(&self.path)
     }
 
     /// Returns whether `log`, `metadata` or a shard's folder contains any file that kvorum created.
-    pub fn holds_data(&self) -> Result<bool, DataDirError> {
+    pub(crate) fn holds_data(&self) -> Result<bool, DataDirError> {
         folders(&self.path)?.iter().try_fold(false, |found, folder| Ok(found || !own_entries(folder)?.is_empty()))
     }
 
     /// Rejects starting as a cache on data that was written under `appendonly yes`.
-    pub fn check_persistence(&self, persistence: Persistence) -> Result<(), DataDirError> {
+    pub(crate) fn check_persistence(&self, persistence: Persistence) -> Result<(), DataDirError> {
         let may_start_empty = self.was_cache()? || is_marked(&self.path, SAVE_POINTS)? || !self.holds_data()?;
         if persistence == Persistence::None && !may_start_empty {
             return Err(DataDirError::HoldsData { path: self.path.clone() });
@@ -92,7 +92,7 @@ impl DataDir {
 
     /// Prepares the directory for a server with this persistence. A cache starts empty, and so does any server that
     /// follows a cache.
-    pub fn prepare(&self, persistence: Persistence) -> Result<(), DataDirError> {
+    pub(crate) fn prepare(&self, persistence: Persistence) -> Result<(), DataDirError> {
         self.check_persistence(persistence)?;
         if self.was_cache()? {
             delete(&self.path)?;
@@ -108,7 +108,7 @@ impl DataDir {
     }
 
     /// Records `hash-tag-prefixes` while there is no data, and rejects a different value afterwards.
-    pub fn check_tag_prefixes(&self, configured: &str, clustered: bool) -> Result<(), DataDirError> {
+    pub(crate) fn check_tag_prefixes(&self, configured: &str, clustered: bool) -> Result<(), DataDirError> {
         let stored = self.read(TAG_PREFIXES)?.unwrap_or_default();
         if stored == configured {
             return Ok(());
@@ -137,7 +137,7 @@ impl DataDir {
 
     /// Moves the data into a new data directory inside this one, named `prefix-N`, and returns its path. A cache's data
     /// is deleted instead.
-    pub fn set_aside(&self, prefix: &str) -> Result<PathBuf, DataDirError> {
+    pub(crate) fn set_aside(&self, prefix: &str) -> Result<PathBuf, DataDirError> {
         let mut places = (1..).map(|number| self.path.join(format!("{prefix}-{number}")));
         let place = places.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end");
         disk::create_dir_all(&place).map_err(failed("create", &place))?;

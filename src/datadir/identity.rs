@@ -16,7 +16,7 @@ const RENAMED: &str = "kvorum-identity";
 const BY_RENEWAL: &str = "renewed";
 
 /// Gives an empty directory the identity of a lost node, from the next start on. Blocking.
-pub fn adopt_identity(
+pub(crate) fn adopt_identity(
     directory: &Path,
     name: &str,
     cluster: u128,
@@ -29,7 +29,7 @@ pub fn adopt_identity(
 }
 
 /// Returns the new and the former ID from the last [`DataDir::renew_identity`], if there was one.
-pub fn renewed_identity(directory: &Path) -> Result<Option<(u128, u128)>, DataDirError> {
+pub(crate) fn renewed_identity(directory: &Path) -> Result<Option<(u128, u128)>, DataDirError> {
     let path = directory.join(RENAMED);
     let Some(line) = read_line(&path)? else { return Ok(None) };
     let parse = |id| u128::from_str_radix(id, 16).ok();
@@ -40,7 +40,7 @@ pub fn renewed_identity(directory: &Path) -> Result<Option<(u128, u128)>, DataDi
 impl DataDir {
     /// Returns whether the node has just [adopted](adopt_identity) its identity. The first call with `has_shards`
     /// removes the marker, and is the last to return true. Blocking.
-    pub fn is_newly_adopted(&self, has_shards: bool) -> Result<bool, DataDirError> {
+    pub(crate) fn is_newly_adopted(&self, has_shards: bool) -> Result<bool, DataDirError> {
         let is_marked = has_marker(&self.path, ADOPTED);
         if is_marked && has_shards {
             remove_if_present(&self.path.join(ADOPTED))?;
@@ -53,7 +53,7 @@ impl DataDir {
     ///
     /// The copies of all nodes of a cluster get the same ID from the same `label`. On a node that has peers and has not
     /// started since, a repeated call replaces the earlier label.
-    pub fn renew_identity(&self, label: &str) -> Result<(u128, u128), DataDirError> {
+    pub(crate) fn renew_identity(&self, label: &str) -> Result<(u128, u128), DataDirError> {
         let (cluster, marker) = (self.cluster_id()?, read_line(&self.path.join(RESTORED))?);
         let has_not_started = marker.is_some_and(|text| text == BY_RENEWAL);
         let former = match (renewed_identity(&self.path)?, cluster) {

@@ -33,16 +33,16 @@ const TURN_PAUSE: Duration = Duration::from_millis(10);
 
 /// The settings that identify a server's data directory.
 #[derive(Debug)]
-pub struct Instance {
-    pub dir: PathBuf,
+pub(crate) struct Instance {
+    pub(crate) dir: PathBuf,
     /// `dbfilename`
-    pub rdb_name: String,
+    pub(crate) rdb_name: String,
     /// `appenddirname/appendfilename`
-    pub aof_name: String,
-    pub port: i64,
-    pub persistence: Persistence,
+    pub(crate) aof_name: String,
+    pub(crate) port: i64,
+    pub(crate) persistence: Persistence,
     /// The configuration is in Redis's format, so `dir` may be shared with other servers.
-    pub is_redis_format: bool,
+    pub(crate) is_redis_format: bool,
 }
 
 /// How well a data directory matches a server's settings, best first.
@@ -63,13 +63,13 @@ fn line(kind: &str, name: &str) -> String {
 
 impl Instance {
     /// Returns the server's data directory, if it has one. Blocking.
-    pub fn find(&self) -> Result<Option<PathBuf>, DataDirError> {
+    pub(crate) fn find(&self) -> Result<Option<PathBuf>, DataDirError> {
         let _turn = lock_shared_dir(&self.dir);
         self.best_match()
     }
 
     /// Locks the server's data directory, creating one if there is none. Blocking.
-    pub fn open(&self) -> Result<DataDir, DataDirError> {
+    pub(crate) fn open(&self) -> Result<DataDir, DataDirError> {
         disk::create_dir_all(&self.dir).map_err(failed("create the directory", &self.dir))?;
         let _turn = lock_shared_dir(&self.dir);
         if let Some(path) = self.best_match()? {
@@ -94,7 +94,7 @@ impl Instance {
     }
 
     /// Records these settings in `data_dir`, so that later starts find it. Blocking.
-    pub fn record(&self, data_dir: &DataDir) -> Result<(), DataDirError> {
+    pub(crate) fn record(&self, data_dir: &DataDir) -> Result<(), DataDirError> {
         let (before, own) = (data_dir.read(RECORD)?.unwrap_or_default(), line("rdb", &self.rdb_name));
         let earlier = before.lines().filter(|it| it.starts_with("rdb ") && *it != own).take(RDB_NAMES_MAX - 1);
         if let Some(last) = before.lines().find(|it| it.starts_with("rdb ")).filter(|it| *it != own) {
@@ -193,7 +193,7 @@ impl Instance {
 impl DataDir {
     /// Lets a later start find this directory under a new `dbfilename` as well as the old one, because the
     /// configuration file may or may not be updated. Blocking.
-    pub fn add_rdb_name(&self, name: &str) -> Result<(), DataDirError> {
+    pub(crate) fn add_rdb_name(&self, name: &str) -> Result<(), DataDirError> {
         let (record, new) = (self.read(RECORD)?.unwrap_or_default(), line("rdb", name));
         let mut lines: Vec<&str> = record.lines().collect();
         match lines.iter().position(|it| it.starts_with("rdb ")) {
@@ -208,7 +208,7 @@ impl DataDir {
 }
 
 /// Returns the readable data directories of all servers that use `dir`.
-pub fn data_directories(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn data_directories(dir: &Path) -> Vec<PathBuf> {
     candidates(dir).into_iter().flatten().filter(|path| is_data_directory(path).unwrap_or(false)).collect()
 }
 

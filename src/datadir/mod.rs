@@ -64,9 +64,9 @@ mod instance;
 #[cfg(test)]
 mod tests;
 
-pub use contents::{is_reserved, shard_of};
-pub use identity::{adopt_identity, renewed_identity};
-pub use instance::{Instance, data_directories};
+pub(crate) use contents::{is_reserved, shard_of};
+pub(crate) use identity::{adopt_identity, renewed_identity};
+pub(crate) use instance::{Instance, data_directories};
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -89,14 +89,14 @@ const BOOT: &str = "BOOT";
 const RESTORED: &str = "RESTORED";
 const REPLACED: &str = "REPLACED";
 /// The file that distinguishes a restored copy of a node's directory from the original.
-pub const HISTORY: &str = "history";
+pub(crate) const HISTORY: &str = "history";
 const CLUSTER_USERS: &str = "cluster-users";
 /// The marker of a node whose cluster has not yet reached the last release's feature level.
-pub const UPGRADING: &str = "kvorum-upgrading";
+pub(crate) const UPGRADING: &str = "kvorum-upgrading";
 /// The file that keeps a server's own users.
-pub const USERS: &str = "kvorum-users";
+pub(crate) const USERS: &str = "kvorum-users";
 /// The file that records which configured users a node has applied to its cluster.
-pub const APPLIED_USERS: &str = "kvorum-users-applied";
+pub(crate) const APPLIED_USERS: &str = "kvorum-users-applied";
 
 /// The length of a node ID, the same as that of Redis's run IDs and replication IDs.
 const NODE_ID_DIGITS: usize = 40;
@@ -178,16 +178,16 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    pub fn io_kind(&self) -> Option<io::ErrorKind> {
+    pub(crate) fn io_kind(&self) -> Option<io::ErrorKind> {
         if let Self::Io { source, .. } = self { Some(source.kind()) } else { None }
     }
 }
 
 /// Proof that everything was on disk when the last process exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CleanMarker {
+pub(crate) struct CleanMarker {
     /// The boot in which the marker was written; see [`boot_id`].
-    pub boot_id: String,
+    pub(crate) boot_id: String,
 }
 
 /// A data directory that this process has locked, until it is dropped.
@@ -200,7 +200,7 @@ pub struct DataDir {
 
 impl DataDir {
     /// Returns whether `path` has a node ID, and a `log` or `metadata` folder.
-    pub fn has_data(path: &Path) -> bool {
+    pub(crate) fn has_data(path: &Path) -> bool {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
 
@@ -221,7 +221,7 @@ impl DataDir {
     }
 
     /// Locks a data directory, creating it if it is missing.
-    pub fn open(path: &Path) -> Result<Self, DataDirError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, DataDirError> {
         disk::create_dir_all(path).map_err(failed("create the directory", path))?;
         let lock = claim(path)?;
         if level(path)?.is_none() {
@@ -235,34 +235,34 @@ impl DataDir {
         opened.finish_setting_aside().map(|()| opened)
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns this node's ID: 40 hexadecimal digits that persist across restarts.
-    pub fn node_id(&self) -> &str {
+    pub(crate) fn node_id(&self) -> &str {
         &self.node_id
     }
 
     /// Returns the ID that this standalone server gets when it becomes the first node of a cluster.
-    pub fn first_node_id(&self) -> String {
+    pub(crate) fn first_node_id(&self) -> String {
         let number = format!("{:016x}", NodeId::STANDALONE.0);
         format!("{number}{}", &self.node_id[number.len()..])
     }
 
     /// Changes the node's ID to `first_node_id` from the next start on. Blocking.
-    pub fn rename_to_first_node(&self) -> Result<(), DataDirError> {
+    pub(crate) fn rename_to_first_node(&self) -> Result<(), DataDirError> {
         write_file(&self.path, NODE_ID, &self.first_node_id())
     }
 
     /// Returns whether `path` belongs to a standalone server that has been converted to a cluster node.
-    pub fn is_converted(path: &Path) -> bool {
+    pub(crate) fn is_converted(path: &Path) -> bool {
         let name = read_line(&path.join(NODE_ID)).ok().flatten();
         name.is_some_and(|name| NodeId::STANDALONE.is_named(&name)) && path.join(CLUSTER_ID).exists()
     }
 
     /// Returns the ID of this node's cluster, or `None` if it is not in one.
-    pub fn cluster_id(&self) -> Result<Option<u128>, DataDirError> {
+    pub(crate) fn cluster_id(&self) -> Result<Option<u128>, DataDirError> {
         let path = self.path.join(CLUSTER_ID);
         let Some(text) = read_line(&path)? else { return Ok(None) };
         let line = text.lines().next().unwrap_or_default().trim();
@@ -274,7 +274,7 @@ impl DataDir {
 
     /// Returns the cluster's nodes and their last known bus addresses. Empty until this node has first received the
     /// metadata.
-    pub fn peers(&self) -> Result<Vec<(NodeId, String)>, DataDirError> {
+    pub(crate) fn peers(&self) -> Result<Vec<(NodeId, String)>, DataDirError> {
         let path = self.path.join(CLUSTER_ID);
         let text = read_line(&path)?.unwrap_or_default();
         let peer = |line: &str| {
@@ -286,12 +286,12 @@ impl DataDir {
     }
 
     /// Returns whether the cluster has other nodes, which may have replicas of this node's data.
-    pub fn has_peers(&self) -> Result<bool, DataDirError> {
+    pub(crate) fn has_peers(&self) -> Result<bool, DataDirError> {
         Ok(self.peers()?.len() > 1)
     }
 
     /// Rejects a cluster node's data in standalone mode, and a standalone server's data in cluster mode.
-    pub fn check_cluster(&self, clustered: bool) -> Result<(), DataDirError> {
+    pub(crate) fn check_cluster(&self, clustered: bool) -> Result<(), DataDirError> {
         match (self.cluster_id()?, clustered) {
             (Some(id), false) => {
                 Err(DataDirError::Clustered { path: self.path.clone(), cluster: format!("{id:032x}") })
@@ -305,13 +305,13 @@ impl DataDir {
 
     /// Returns whether unsynced writes may be lost: the last process did not shut down cleanly (`clean` is false), and
     /// `BOOT` exists but does not match the current boot ID, or that ID is unavailable.
-    pub fn was_in_use_at_a_crash(&self, clean: bool) -> Result<bool, DataDirError> {
+    pub(crate) fn was_in_use_at_a_crash(&self, clean: bool) -> Result<bool, DataDirError> {
         let before = read_line(&self.path.join(BOOT))?;
         Ok(!clean && before.is_some_and(|before| Some(before) != boot_id()))
     }
 
     /// Records the current boot ID. After this, an earlier machine crash can no longer be detected.
-    pub fn note_boot(&self) -> Result<(), DataDirError> {
+    pub(crate) fn note_boot(&self) -> Result<(), DataDirError> {
         let now = boot_id().unwrap_or_else(|| "unknown".to_owned());
         if read_line(&self.path.join(BOOT))?.as_ref() == Some(&now) {
             return Ok(());
@@ -320,7 +320,7 @@ impl DataDir {
     }
 
     /// Returns and durably deletes the clean shutdown marker, if there is one, so that a later crash is detected.
-    pub fn take_clean_marker(&self) -> Result<Option<CleanMarker>, DataDirError> {
+    pub(crate) fn take_clean_marker(&self) -> Result<Option<CleanMarker>, DataDirError> {
         let file = self.path.join(CLEAN);
         let Some(boot_id) = read_line(&file)? else { return Ok(None) };
         fs::remove_file(&file).map_err(failed("remove", &file))?;
@@ -329,12 +329,12 @@ impl DataDir {
     }
 
     /// Returns whether a live import has started and not finished.
-    pub fn has_import(&self) -> Result<bool, DataDirError> {
+    pub(crate) fn has_import(&self) -> Result<bool, DataDirError> {
         Ok(read_line(&self.path.join(IMPORT))?.is_some())
     }
 
     /// Records that a live import has started, or has finished. Blocking.
-    pub fn note_import(&self, begins: bool) -> Result<(), DataDirError> {
+    pub(crate) fn note_import(&self, begins: bool) -> Result<(), DataDirError> {
         if begins {
             return write_file(&self.path, IMPORT, "a live import has not ended; keys may be missing");
         }
@@ -346,23 +346,23 @@ impl DataDir {
     }
 
     /// Reads a small text file in the directory. Returns `None` if it does not exist. Blocking.
-    pub fn read(&self, name: &str) -> Result<Option<String>, DataDirError> {
+    pub(crate) fn read(&self, name: &str) -> Result<Option<String>, DataDirError> {
         read_line(&self.path.join(name))
     }
 
     /// Atomically replaces a small text file in the directory, unless its content is unchanged. Blocking.
-    pub fn update(&self, name: &str, text: &str) -> Result<(), DataDirError> {
+    pub(crate) fn update(&self, name: &str, text: &str) -> Result<(), DataDirError> {
         if self.read(name)?.as_deref() == Some(text) { Ok(()) } else { write_file(&self.path, name, text) }
     }
 
     /// Records a clean shutdown. The caller must have synced everything else.
-    pub fn write_clean_marker(&self) -> Result<(), DataDirError> {
+    pub(crate) fn write_clean_marker(&self) -> Result<(), DataDirError> {
         write_file(&self.path, CLEAN, &boot_id().unwrap_or_else(|| "unknown".to_owned()))
     }
 }
 
 /// Records the cluster's ID and its nodes' addresses in a data directory. Blocking.
-pub fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)]) -> Result<(), DataDirError> {
+pub(crate) fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)]) -> Result<(), DataDirError> {
     let mut text = format!("{cluster:032x}");
     for (node, address) in peers {
         write!(text, "\n{:016x} {address}", node.0).expect("writing to a string does not fail");
@@ -370,18 +370,18 @@ pub fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)
     write_file(directory, CLUSTER_ID, &text)
 }
 
-pub fn is_restored(directory: &Path) -> Result<bool, DataDirError> {
+pub(crate) fn is_restored(directory: &Path) -> Result<bool, DataDirError> {
     Ok(read_line(&directory.join(RESTORED))?.is_some())
 }
 
 /// Marks a data directory as an older copy, or removes the mark. Blocking.
-pub fn note_restored(directory: &Path, is_restored: bool) -> Result<(), DataDirError> {
+pub(crate) fn note_restored(directory: &Path, is_restored: bool) -> Result<(), DataDirError> {
     set_marker(directory, RESTORED, is_restored)
 }
 
 /// Makes the next start give the directory a new identity outside any cluster. The directory must hold no shard.
 /// Blocking.
-pub fn note_replaced(directory: &Path) -> Result<(), DataDirError> {
+pub(crate) fn note_replaced(directory: &Path) -> Result<(), DataDirError> {
     set_marker(directory, REPLACED, true)
 }
 
@@ -417,12 +417,12 @@ fn check_identity(directory: &Path) -> Result<(), DataDirError> {
 }
 
 /// Returns whether an empty file with this name exists. A non-empty file was not created by kvorum.
-pub fn has_marker(directory: &Path, name: &str) -> bool {
+pub(crate) fn has_marker(directory: &Path, name: &str) -> bool {
     directory.join(name).metadata().is_ok_and(|found| found.is_file() && found.len() == 0)
 }
 
 /// Creates or removes an empty file durably. Several tasks may do so concurrently. Blocking.
-pub fn set_marker(directory: &Path, name: &str, is_set: bool) -> Result<(), DataDirError> {
+pub(crate) fn set_marker(directory: &Path, name: &str, is_set: bool) -> Result<(), DataDirError> {
     let path = directory.join(name);
     if is_set {
         File::create(&path).and_then(|file| file.sync_all()).map_err(failed("write", &path))?;
@@ -440,13 +440,13 @@ fn remove_if_present(path: &Path) -> Result<(), DataDirError> {
 }
 
 /// Returns the machine's boot ID, if the operating system provides one.
-pub fn boot_id() -> Option<String> {
+pub(crate) fn boot_id() -> Option<String> {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(text.trim().to_owned())
 }
 
 /// The name prefix of an RDB file that is being written. The process ID follows it.
-pub const UNFINISHED_RDB_PREFIX: &str = "temp-kvorum-";
+pub(crate) const UNFINISHED_RDB_PREFIX: &str = "temp-kvorum-";
 
 /// Deletes RDB files that a process was writing when it was killed.
 fn remove_unfinished_files(directory: &Path) {
@@ -490,7 +490,7 @@ pub(crate) fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
 
 /// Prevents builds that do not support level `needed` from opening a data directory. Must be called before writing
 /// anything that they could not read. Blocking.
-pub fn require_level(directory: &Path, needed: Level) -> Result<(), DataDirError> {
+pub(crate) fn require_level(directory: &Path, needed: Level) -> Result<(), DataDirError> {
     /// Serializes the callers, because concurrent writers would use the same temporary file.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _turn = ONE_AT_A_TIME.lock();
@@ -511,7 +511,7 @@ fn node_id(directory: &Path) -> Result<String, DataDirError> {
     }
 }
 
-pub fn is_node_id(text: &str) -> bool {
+pub(crate) fn is_node_id(text: &str) -> bool {
     is_hex(text, NODE_ID_DIGITS)
 }
 
@@ -520,7 +520,7 @@ fn is_hex(text: &str, digits: usize) -> bool {
 }
 
 /// Returns 40 random hexadecimal digits, for example for a node ID or a replication ID.
-pub fn random_id() -> io::Result<String> {
+pub(crate) fn random_id() -> io::Result<String> {
     let mut bytes = [0; NODE_ID_DIGITS / 2];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(hex::encode(bytes))

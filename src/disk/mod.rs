@@ -14,10 +14,10 @@
 //! those are deleted.
 
 mod locked_file;
-pub mod own_files;
+pub(crate) mod own_files;
 mod readers;
 mod reserve;
-pub mod text;
+pub(crate) mod text;
 #[allow(unsafe_code, reason = "a system call that rustix lacks; see the module")]
 mod usage;
 
@@ -26,21 +26,21 @@ use std::io;
 use std::path::Path;
 
 pub(crate) use locked_file::LockedFile;
-pub use readers::read_in_background;
-pub use reserve::{Purpose, Reserve};
-pub use usage::thread_has_read;
+pub(crate) use readers::read_in_background;
+pub(crate) use reserve::{Purpose, Reserve};
+pub(crate) use usage::thread_has_read;
 pub(crate) use usage::thread_reads;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub(crate) struct Space {
     /// Bytes that an unprivileged process can still allocate. Excludes the node's reserve, which is already allocated.
-    pub free_bytes: u64,
-    pub total_bytes: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
 }
 
 /// Returns the space of the file system that contains `path`. Ignores quotas. Fails if the path does not exist, or the
 /// file system reports no capacity, as some FUSE file systems do.
-pub fn space(path: &Path) -> io::Result<Space> {
+pub(crate) fn space(path: &Path) -> io::Result<Space> {
     let stats = rustix::fs::statvfs(path)?;
     if stats.f_blocks == 0 {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "the file system does not report its size"));
@@ -51,23 +51,23 @@ pub fn space(path: &Path) -> io::Result<Space> {
     })
 }
 
-pub fn free_bytes(path: &Path) -> Option<u64> {
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     space(path).ok().map(|space| space.free_bytes)
 }
 
 /// Returns whether an error means that a disk is full, or that a quota is used up.
-pub fn is_full(error: io::ErrorKind) -> bool {
+pub(crate) fn is_full(error: io::ErrorKind) -> bool {
     matches!(error, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
 /// Creates a directory and its missing ancestors so that they survive a power loss.
 ///
 /// The parent is synced even if the directory exists, because an earlier process may have died before the sync.
-pub fn create_dir_all(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir_all(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     fs::create_dir_all(&dir)?;

@@ -13,13 +13,13 @@ const RECORDS: &str = "DAMAGED FORGOTTEN LOCK MOUNT OTHER-HISTORY OUTDATED REBUI
                        failed-parts last-departure lasting-no-sweeps panics reserve slow-scripts";
 
 /// Returns whether `name` is a log segment, including a temporary, spare or damaged one.
-pub fn is_segment(name: &str) -> bool {
+pub(crate) fn is_segment(name: &str) -> bool {
     let Some((number, "log" | "tmp" | "spare.tmp" | "damaged")) = name.split_once('.') else { return false };
     number.len() == 16 && number.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns whether `name` is the graph file of a search index, including a temporary one.
-pub fn is_graph_file(name: &str) -> bool {
+pub(crate) fn is_graph_file(name: &str) -> bool {
     let Some((id, "kvg" | "tmp")) = name.strip_prefix("graphs-").and_then(|it| it.split_once('.')) else {
         return false;
     };
@@ -27,7 +27,7 @@ pub fn is_graph_file(name: &str) -> bool {
 }
 
 /// Returns whether the log, a raft group or an engine creates a file or directory with this name.
-pub fn is_own(name: &str) -> bool {
+pub(crate) fn is_own(name: &str) -> bool {
     let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
     if let Some(index) = stem.strip_prefix("snapshot-") {
         let is_index = index.len() == 20 && index.bytes().all(|byte| byte.is_ascii_digit());
@@ -40,7 +40,7 @@ pub fn is_own(name: &str) -> bool {
 }
 
 /// Returns the sorted entries of `dir` whose names match `is_wanted`. A missing directory has no entries.
-pub fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(Vec::new());
@@ -59,7 +59,7 @@ pub fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>>
 }
 
 /// Durably deletes the entries of `dir` whose names match `is_wanted`.
-pub fn remove(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<()> {
+pub(crate) fn remove(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<()> {
     let paths = list(dir, is_wanted)?;
     for path in &paths {
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;

@@ -23,7 +23,7 @@ static POOL: Mutex<Pool> = Mutex::new(Pool { jobs: VecDeque::new(), threads: 0, 
 static HAS_JOBS: Condvar = Condvar::new();
 
 /// Runs a job on a pool thread. The job is dropped if the pool has no thread and none can be started.
-pub fn read_in_background(job: impl FnOnce() + Send + 'static) {
+pub(crate) fn read_in_background(job: impl FnOnce() + Send + 'static) {
     let mut pool = POOL.lock();
     pool.jobs.push_back(Box::new(job));
     let needs_thread = pool.jobs.len() > pool.idle && pool.threads < THREADS_MAX;

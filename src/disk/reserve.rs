@@ -43,7 +43,7 @@ const PLENTY_FACTOR: u64 = 4;
 const AMPLE_BYTES: i64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// Snapshots and engine files.
     Compaction,
     Log,
@@ -63,7 +63,7 @@ impl Purpose {
 }
 
 /// A node's disk reserve. Methods that are not marked as blocking are cheap.
-pub struct Reserve {
+pub(crate) struct Reserve {
     path: PathBuf,
     /// The limit on the size without growth. 0 after `close`.
     max_bytes: AtomicU64,
@@ -93,7 +93,7 @@ pub struct Reserve {
 
 impl Reserve {
     /// Allocates a reserve at `path`, as far as space allows. `max_bytes` limits its size without growth. Blocking.
-    pub fn open(path: &Path, max_bytes: u64) -> Self {
+    pub(crate) fn open(path: &Path, max_bytes: u64) -> Self {
         let reserve = Self {
             path: path.to_owned(),
             max_bytes: AtomicU64::new(max_bytes),
@@ -117,36 +117,36 @@ impl Reserve {
 
     /// Returns whether the node is low on disk, so that ordinary writes are rejected.
     #[inline]
-    pub fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.is_low.load(Relaxed)
     }
 
     /// Waits until the node has become low on disk since the last call. Supports only one waiter.
-    pub async fn until_low(&self) {
+    pub(crate) async fn until_low(&self) {
         self.became_low.notified().await;
     }
 
     /// Returns the target size, which may exceed the size currently held.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Relaxed)
     }
 
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.held_bytes.load(Relaxed)
     }
 
-    pub fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Relaxed)
     }
 
     /// Returns whether the last refresh found so much free space that the next one is not urgent.
-    pub fn is_ample(&self) -> bool {
+    pub(crate) fn is_ample(&self) -> bool {
         self.headroom_bytes.load(Relaxed) >= AMPLE_BYTES && !self.is_low()
     }
 
     /// Returns whether the node is low on disk, or the free space is below twice the reserve's base size. Files that
     /// are kept only for speed should then be deleted.
-    pub fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.is_low() || self.free_bytes() < 2 * self.base_bytes.load(Relaxed)
     }
 
@@ -156,19 +156,19 @@ impl Reserve {
     }
 
     /// Returns whether a file may grow by `bytes` and still leave as much free space as the reserve's size. Blocking.
-    pub fn can_spare(&self, bytes: usize) -> bool {
+    pub(crate) fn can_spare(&self, bytes: usize) -> bool {
         self.space().is_none_or(|space| space.free_bytes >= bytes as u64 + self.size_bytes())
     }
 
     /// Returns whether enough of the reserve is left to log deletions by clients, expiry and eviction.
-    pub fn covers_deletions(&self) -> bool {
+    pub(crate) fn covers_deletions(&self) -> bool {
         !self.is_low() || self.held_bytes() >= self.peak_bytes.load(Relaxed) / 4
     }
 
     /// Deducts an ordinary write from the free space, and returns whether it fits. This keeps a burst of large writes
     /// from using up the reserve before the next refresh.
     #[inline]
-    pub fn admit(&self, bytes: usize) -> bool {
+    pub(crate) fn admit(&self, bytes: usize) -> bool {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         if self.headroom_bytes.load(Relaxed).saturating_sub(bytes) >= AMPLE_BYTES {
             return true;
@@ -186,7 +186,7 @@ impl Reserve {
 
     /// Releases space after a write of `bytes` has failed on a full disk, and marks the node as low on disk if it has a
     /// reserve. Returns whether any space was released. Blocking.
-    pub fn draw(&self, bytes: u64, purpose: Purpose) -> bool {
+    pub(crate) fn draw(&self, bytes: u64, purpose: Purpose) -> bool {
         let mut file = self.file.lock();
         self.set_low(self.size_bytes() > 0);
         let (held, kept) = (self.held_bytes(), self.kept_bytes(purpose));
@@ -198,7 +198,7 @@ impl Reserve {
     }
 
     /// Releases all space that `purpose` may use, until the next refresh. Returns the resulting free space. Blocking.
-    pub fn lend(&self, purpose: Purpose) -> u64 {
+    pub(crate) fn lend(&self, purpose: Purpose) -> u64 {
         let mut file = self.file.lock();
         let kept = self.kept_bytes(purpose);
         if self.held_bytes() > kept {
@@ -210,7 +210,7 @@ impl Reserve {
     /// Records how many bytes the engines can write without growing their files. On a nearly full disk, this shrinks
     /// the reserve by up to half. Otherwise a file that never shrinks would keep the node read-only after its keys are
     /// deleted.
-    pub fn set_reusable(&self, bytes: u64) {
+    pub(crate) fn set_reusable(&self, bytes: u64) {
         self.reusable_bytes.store(bytes, Relaxed);
     }
 
@@ -234,7 +234,7 @@ impl Reserve {
     }
 
     /// Measures the free space, reallocates released space, and decides whether the node is low on disk. Blocking.
-    pub fn refresh(&self) {
+    pub(crate) fn refresh(&self) {
         let mut file = self.file.lock();
         let max_bytes = self.max_bytes.load(Relaxed);
         let Some(space) = self.space().filter(|_| max_bytes > 0) else { return };
@@ -272,7 +272,7 @@ impl Reserve {
     }
 
     /// Deletes the file. Blocking.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut file = self.file.lock();
         self.max_bytes.store(0, Relaxed);
         if file.take().is_some() {

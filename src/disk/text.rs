@@ -8,12 +8,12 @@ use std::path::Path;
 const SECRET_MAX_BYTES: usize = 64 << 10;
 
 /// Drops the UTF-8 byte order mark that some editors put at the start of a file.
-pub fn without_byte_order_mark(text: &[u8]) -> &[u8] {
+pub(crate) fn without_byte_order_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
 /// Reads a file or a pipe to its end, without a byte order mark. Like Redis's files, the text need not be UTF-8.
-pub fn read(source: impl Read, max_bytes: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read(source: impl Read, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     source.take((max_bytes as u64).saturating_add(1)).read_to_end(&mut text)?;
     if text.len() > max_bytes {
@@ -22,12 +22,12 @@ pub fn read(source: impl Read, max_bytes: usize) -> io::Result<Vec<u8>> {
     Ok(without_byte_order_mark(&text).to_vec())
 }
 
-pub fn read_file(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read_file(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
     read(File::open(path)?, max_bytes)
 }
 
 /// Reads a file that holds a password or keys, in UTF-8.
-pub fn read_secret(path: &Path) -> io::Result<String> {
+pub(crate) fn read_secret(path: &Path) -> io::Result<String> {
     io::read_to_string(&read_file(path, SECRET_MAX_BYTES)?[..])
 }
 

@@ -5,7 +5,7 @@
 use std::cell::Cell;
 
 /// Returns whether this thread has read from a device since its last call.
-pub fn thread_has_read() -> bool {
+pub(crate) fn thread_has_read() -> bool {
     thread_local! {
         static SEEN: Cell<libc::c_long> = const { Cell::new(0) };
     }

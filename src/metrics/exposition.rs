@@ -11,19 +11,19 @@ const FIRST_BUCKET: usize = 3;
 
 /// A page of metrics. All names get the prefix `kvorum_`.
 #[derive(Default)]
-pub struct Exposition {
+pub(crate) struct Exposition {
     text: String,
 }
 
 impl Exposition {
     /// Writes a metric without labels. It is a counter if its name ends with `_total`, and otherwise a gauge.
-    pub fn single(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(crate) fn single(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, help, kind_of(name));
         self.line(format_args!("kvorum_{name} {value}"));
     }
 
     /// Like `single`, with one sample for each value of `label`.
-    pub fn labelled<L: Display, V: Display>(
+    pub(crate) fn labelled<L: Display, V: Display>(
         &mut self,
         name: &str,
         help: &str,

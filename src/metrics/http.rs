@@ -27,7 +27,7 @@ use crate::stats::problems::Problems;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Supplies the port's data. No method may wait for long.
-pub trait Source: Send + Sync + 'static {
+pub(crate) trait Source: Send + Sync + 'static {
     fn write_metrics(&self, page: &mut Exposition);
     /// Returns the problems that the status would show, or `None` if they are not known yet.
     fn problems(&self) -> BoxFuture<'_, Option<Problems>>;
@@ -38,7 +38,7 @@ pub trait Source: Send + Sync + 'static {
 }
 
 /// Additional paths on the port. Their futures run on the port's thread, so they must not block.
-pub trait Pages: Send + Sync + 'static {
+pub(crate) trait Pages: Send + Sync + 'static {
     fn serves(&self, request: &Request<Incoming>) -> bool;
     fn answer(self: Arc<Self>, peer: IpAddr, request: Request<Incoming>) -> BoxFuture<'static, Response<String>>;
     /// Runs background work for as long as the port is open.
@@ -46,14 +46,18 @@ pub trait Pages: Send + Sync + 'static {
 }
 
 /// The HTTP server. Dropping it stops the server.
-pub struct HttpPort {
+pub(crate) struct HttpPort {
     stop: Arc<Notify>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl HttpPort {
     /// Starts to serve `listener` on a new thread.
-    pub fn start(listener: TcpListener, source: Arc<dyn Source>, pages: Option<Arc<dyn Pages>>) -> io::Result<Self> {
+    pub(crate) fn start(
+        listener: TcpListener,
+        source: Arc<dyn Source>,
+        pages: Option<Arc<dyn Pages>>,
+    ) -> io::Result<Self> {
         let listener = listener.into_std()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         {

@@ -14,6 +14,6 @@ mod commands;
 mod exposition;
 mod http;
 
-pub use commands::write_counters;
-pub use exposition::Exposition;
-pub use http::{HttpPort, Pages, Source};
+pub(crate) use commands::write_counters;
+pub(crate) use exposition::Exposition;
+pub(crate) use http::{HttpPort, Pages, Source};

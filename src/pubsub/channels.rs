@@ -30,24 +30,24 @@ use crate::types::slot::slot_of;
 #[derive(Default)]
 pub struct PubSub {
     state: Mutex<State>,
-    pub tracking: Tracking,
+    pub(crate) tracking: Tracking,
     /// The slots in which this node has subscribers, and the leases during which other nodes may cache that set.
-    pub slot_leases: GrantedLeases,
+    pub(crate) slot_leases: GrantedLeases,
 }
 
 #[derive(Default)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub queue: PeerQueue,
     /// The slots in which the node has subscribers.
-    pub slot_lease: HeldLease,
+    pub(crate) slot_lease: HeldLease,
     /// The last attempt to send the node a chunk has failed.
-    pub is_unreachable: AtomicBool,
+    pub(crate) is_unreachable: AtomicBool,
     transfer: Mutex<CountTransfer>,
 }
 
 impl Peer {
     /// Asks the node for all its subscriber counts, without waiting for its next chunk. Needs feature level 9.
-    pub fn ask_for_counts(&self) {
+    pub(crate) fn ask_for_counts(&self) {
         PeerQueue::push_to_all([&self.queue].into_iter(), || vec![COUNTS_WANTED]);
     }
 }
@@ -60,7 +60,7 @@ pub enum Selection {
 }
 
 /// The number of subscribers for each channel or pattern that has any.
-pub type SubscriberCounts = BTreeMap<Vec<u8>, usize>;
+pub(crate) type SubscriberCounts = BTreeMap<Vec<u8>, usize>;
 
 /// Indexed by `Subscription`. The names are ordered, so that a transfer of their counts can resume after any changes.
 pub(super) type Topics = [BTreeMap<Vec<u8>, Topic>; 3];
@@ -84,7 +84,7 @@ pub(super) struct Topic {
 
 impl PubSub {
     /// Publishes a message on all nodes. Returns how many subscriptions on this node received it.
-    pub fn publish_to(&self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn publish_to(&self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
         let mut state = self.state.lock();
         let here = state.publish(if is_sharded { SHARD_MESSAGE } else { MESSAGE }, channel, message);
         let counted = state.remote.receivers(is_sharded, channel).filter_map(|(node, _)| state.peers.get(&node));
@@ -93,29 +93,29 @@ impl PubSub {
     }
 
     /// Publishes a keyspace notification. Other nodes' [local](Inbox::is_local) subscribers do not get it.
-    pub fn publish_event(&self, channel: &[u8], message: &[u8]) {
+    pub(crate) fn publish_event(&self, channel: &[u8], message: &[u8]) {
         self.state.lock().publish(EVENT, channel, message);
     }
 
     /// Returns how many subscriptions on this node would receive a message.
-    pub fn local_receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
+    pub(crate) fn local_receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
         self.state.lock().deliver_to(is_sharded, channel, &[], |_, _| false)
     }
 
     /// Returns the other nodes whose subscriptions would receive a message, and how many each has.
-    pub fn remote_receivers(&self, is_sharded: bool, channel: &[u8]) -> Vec<(NodeId, usize)> {
+    pub(crate) fn remote_receivers(&self, is_sharded: bool, channel: &[u8]) -> Vec<(NodeId, usize)> {
         self.state.lock().remote.receivers(is_sharded, channel).collect()
     }
 
     /// Returns the nodes that have yet to confirm a message that was counted for them.
-    pub fn unconfirmed_peers(&self) -> Vec<(NodeId, Arc<Peer>)> {
+    pub(crate) fn unconfirmed_peers(&self) -> Vec<(NodeId, Arc<Peer>)> {
         let state = self.state.lock();
         let unconfirmed = state.peers.iter().filter(|(_, peer)| !peer.queue.is_confirmed());
         unconfirmed.map(|(&id, peer)| (id, Arc::clone(peer))).collect()
     }
 
     /// Tells the other nodes that `node` lacks counted messages, so that they report the gap if this node fails.
-    pub fn report_late(&self, node: NodeId) {
+    pub(crate) fn report_late(&self, node: NodeId) {
         let state = self.state.lock();
         if state.peers.get(&node).is_some_and(|peer| peer.queue.begin_report()) {
             PeerQueue::push_to_all(state.queues_except(node), || late_record(node, true));
@@ -124,33 +124,38 @@ impl PubSub {
     }
 
     /// Withdraws the report that `node` is late, if it no longer is.
-    pub fn withdraw_late(&self, node: NodeId) {
+    pub(crate) fn withdraw_late(&self, node: NodeId) {
         let state = self.state.lock();
         if state.peers.get(&node).is_some_and(|peer| peer.queue.end_report()) {
             PeerQueue::push_to_all(state.queues_except(node), || late_record(node, false));
         }
     }
 
-    pub fn sender(&self, node: NodeId) -> Sender {
+    pub(crate) fn sender(&self, node: NodeId) -> Sender {
         self.state.lock().senders.get(&node).cloned().unwrap_or_default()
     }
 
     /// Reports a gap to the nodes for which a failed node held counted messages.
-    pub fn note_failed(&self, node: NodeId) {
+    pub(crate) fn note_failed(&self, node: NodeId) {
         let mut state = self.state.lock();
         let late = std::mem::take(&mut state.senders.entry(node).or_default().late_nodes);
         state.report_gap_to(&late);
     }
 
     /// Counts a channel's or pattern's subscribers on this node and, unless `is_local`, those reported by others.
-    pub fn known_subscribers(&self, kind: Subscription, is_local: bool, name: &[u8]) -> usize {
+    pub(crate) fn known_subscribers(&self, kind: Subscription, is_local: bool, name: &[u8]) -> usize {
         let state = self.state.lock();
         let remote: usize = state.remote.counts(kind).filter(|_| !is_local).filter_map(|counts| counts.get(name)).sum();
         remote + state.topics[kind as usize].get(name).map_or(0, |topic| topic.subscribers.len())
     }
 
     /// Like `known_subscribers`, for all names. Returns `None` if there are more than `max` names.
-    pub fn all_known_subscribers(&self, kind: Subscription, is_local: bool, max: usize) -> Option<SubscriberCounts> {
+    pub(crate) fn all_known_subscribers(
+        &self,
+        kind: Subscription,
+        is_local: bool,
+        max: usize,
+    ) -> Option<SubscriberCounts> {
         let (state, mut all) = (self.state.lock(), SubscriberCounts::new());
         let here = state.topics[kind as usize].iter().map(|(name, topic)| (name, topic.subscribers.len()));
         let remote = || state.remote.counts(kind).filter(|_| !is_local);
@@ -164,17 +169,17 @@ impl PubSub {
     }
 
     /// Queues the next piece of all subscriber counts for a node, if it lacks any. Call this after each chunk.
-    pub fn send_counts(&self, peer: &Peer, is_asking: bool) {
+    pub(crate) fn send_counts(&self, peer: &Peer, is_asking: bool) {
         self.state.lock().send_counts(peer, is_asking);
     }
 
     /// Returns how much is known of a node's subscriber counts, and when the node last sent anything.
-    pub fn known_of(&self, node: NodeId) -> Option<(Known, Instant)> {
+    pub(crate) fn known_of(&self, node: NodeId) -> Option<(Known, Instant)> {
         self.state.lock().remote.0.get(&node).map(|counts| (counts.known, counts.heard_at))
     }
 
     /// Returns the other nodes that may have subscribers of a shard channel, each with its count if that is known.
-    pub fn peers_wanting(&self, channel: &[u8]) -> Vec<(NodeId, Option<usize>)> {
+    pub(crate) fn peers_wanting(&self, channel: &[u8]) -> Vec<(NodeId, Option<usize>)> {
         let (state, slot, now) = (self.state.lock(), slot_of(channel), Instant::now());
         let wanting = state.peers.iter().filter(|(_, peer)| peer.slot_lease.may_want(slot, now));
         wanting.map(|(&id, _)| (id, state.remote.shard_subscribers(id, channel))).collect()
@@ -182,13 +187,13 @@ impl PubSub {
 
     /// Publishes a message to some of this node's subscribers. `is_for` gets each subscriber's ID, and whether it
     /// matched by a pattern.
-    pub fn publish_here(&self, channel: &[u8], message: &[u8], is_for: impl Fn(u64, bool) -> bool) {
+    pub(crate) fn publish_here(&self, channel: &[u8], message: &[u8], is_for: impl Fn(u64, bool) -> bool) {
         self.state.lock().deliver_to(false, channel, message, |inbox, has_pattern| is_for(inbox.id, has_pattern));
     }
 
     /// Processes records from `sender`, a node and the ID of its process. Returns how much is now known of that
     /// node's subscriber counts. Fails at a corrupt record, after processing the records before it.
-    pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<Known, DecodeError> {
+    pub(crate) fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<Known, DecodeError> {
         {
             let mut state = self.state.lock();
             let late = state.senders.entry(sender.0).or_default().note_chunk(sender.1);
@@ -239,17 +244,17 @@ impl PubSub {
         Ok(counts.known)
     }
 
-    pub fn close_subscribers(&self, gap: Gap, why: &str) {
+    pub(crate) fn close_subscribers(&self, gap: Gap, why: &str) {
         self.state.lock().close_subscribers(gap, why);
     }
 
     /// Encodes the record that makes another node disconnect its subscribers that may have missed messages in `gap`.
-    pub fn gap_record(gap: Gap) -> Vec<u8> {
+    pub(crate) fn gap_record(gap: Gap) -> Vec<u8> {
         gap.encode(vec![GAP])
     }
 
     /// On all nodes, closes the subscribers of channels whose messages may never have been sent.
-    pub fn report_unsent(&self, channels: &Channels) {
+    pub(crate) fn report_unsent(&self, channels: &Channels) {
         let mut state = self.state.lock();
         PeerQueue::publish_to_all(state.peers.values().map(|peer| &peer.queue), || {
             let mut record = vec![UNSENT];
@@ -260,7 +265,7 @@ impl PubSub {
     }
 
     /// Asks the other nodes, which may still reach `node`, to tell it that it has missed messages from this node.
-    pub fn delegate_gap(&self, node: NodeId) {
+    pub(crate) fn delegate_gap(&self, node: NodeId) {
         let state = self.state.lock();
         if let Some(gap) = state.peers.get(&node).and_then(|peer| peer.queue.undelivered()) {
             let others = state.queues_except(node);
@@ -269,11 +274,11 @@ impl PubSub {
     }
 
     /// Returns false if a node has reported no subscribers, or nothing recently.
-    pub fn may_have_subscribers(&self, node: NodeId) -> bool {
+    pub(crate) fn may_have_subscribers(&self, node: NodeId) -> bool {
         self.state.lock().remote.may_have_subscribers(node)
     }
 
-    pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
+    pub(crate) fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         let mut state = self.state.lock();
         state.remote.0.retain(|node, _| peers.contains_key(node));
         state.senders.retain(|node, _| peers.contains_key(node));
@@ -281,7 +286,7 @@ impl PubSub {
         state.peers = peers;
     }
 
-    pub fn peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
+    pub(crate) fn peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
         self.state.lock().peers.clone()
     }
 
@@ -305,7 +310,7 @@ impl PubSub {
     }
 
     /// Drops this node's lease on a peer's slots, so that the peer gets the messages of all slots again.
-    pub fn give_up_lease_of(&self, peer: NodeId) {
+    pub(crate) fn give_up_lease_of(&self, peer: NodeId) {
         if let Some(peer) = self.state.lock().peers.get(&peer) {
             peer.slot_lease.revoke();
         }
@@ -313,12 +318,12 @@ impl PubSub {
 
     /// Sets the size above which a published message overflows an inbox; 0 for [`INBOX_MAX_BYTES`], which always
     /// applies to other pushes.
-    pub fn set_limit(&self, bytes: usize) {
+    pub(crate) fn set_limit(&self, bytes: usize) {
         self.state.lock().limit_bytes = bytes;
     }
 
     /// Adds a subscription. `confirm` is called after the inbox counts it, and before the first message can arrive.
-    pub fn subscribe(&self, inbox: &Arc<Inbox>, kind: Subscription, name: &[u8], confirm: impl FnOnce()) {
+    pub(crate) fn subscribe(&self, inbox: &Arc<Inbox>, kind: Subscription, name: &[u8], confirm: impl FnOnce()) {
         inbox.add(kind, name);
         confirm();
         let pattern = (kind == Subscription::Pattern).then(|| Box::new(Pattern::new(name, false)));
@@ -335,7 +340,7 @@ impl PubSub {
     }
 
     /// Removes a subscription, if the client has it. No message for it arrives afterwards.
-    pub fn unsubscribe(&self, inbox: &Inbox, kind: Subscription, name: &[u8]) {
+    pub(crate) fn unsubscribe(&self, inbox: &Inbox, kind: Subscription, name: &[u8]) {
         inbox.remove(kind, name);
         let mut state = self.state.lock();
         let topics = &mut state.topics[kind as usize];
@@ -351,21 +356,21 @@ impl PubSub {
         state.send_count(kind, name);
     }
 
-    pub fn unsubscribe_all(&self, inbox: &Inbox) {
+    pub(crate) fn unsubscribe_all(&self, inbox: &Inbox) {
         for kind in Subscription::ALL {
             inbox.subscriptions(kind).iter().for_each(|name| self.unsubscribe(inbox, kind, name));
         }
     }
 
-    pub fn count(&self, kind: Subscription) -> usize {
+    pub(crate) fn count(&self, kind: Subscription) -> usize {
         self.state.lock().topics[kind as usize].len()
     }
 
-    pub fn has_subscribers(&self) -> bool {
+    pub(crate) fn has_subscribers(&self) -> bool {
         self.state.lock().topics.iter().any(|topics| !topics.is_empty())
     }
 
-    pub fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
+    pub(crate) fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
         let count = |(name, topic): (&Vec<u8>, &Topic)| (name.clone(), topic.subscribers.len());
         match selection {
             Selection::Named(names) => {

@@ -18,7 +18,7 @@ const EVENT_PREFIXES: [&[u8]; 4] = [b"__keyspace@", b"__keyevent@", b"__subkeysp
 
 /// What subscribers may have missed. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Missed {
+pub(crate) enum Missed {
     /// The keyspace notifications of [local](Inbox::is_local) subscribers.
     LocalEvents = 0,
     /// Keyspace notifications.
@@ -28,18 +28,18 @@ pub enum Missed {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gap {
+pub(crate) struct Gap {
     pub(super) missed: Missed,
     /// When the newest lost message was published.
     pub(super) until: Instant,
 }
 
 impl Gap {
-    pub fn until_now(missed: Missed) -> Self {
+    pub(crate) fn until_now(missed: Missed) -> Self {
         Self { missed, until: Instant::now() }
     }
 
-    pub fn missed(self) -> Missed {
+    pub(crate) fn missed(self) -> Missed {
         self.missed
     }
 
@@ -74,10 +74,10 @@ impl Gap {
 
 /// A list of channels, each encoded as `is_sharded u8 | length varint, name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Channels(pub Vec<u8>);
+pub(crate) struct Channels(pub Vec<u8>);
 
 impl Channels {
-    pub fn push(&mut self, is_sharded: bool, name: &[u8]) {
+    pub(crate) fn push(&mut self, is_sharded: bool, name: &[u8]) {
         self.0.push(is_sharded.into());
         push_sized(&mut self.0, name);
     }

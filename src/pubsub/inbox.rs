@@ -24,19 +24,19 @@ pub enum Subscription {
 }
 
 impl Subscription {
-    pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
+    pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
 /// An inbox has exceeded its limit and lost pushes, or [has a gap](Inbox::has_gap). Its connection must be closed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Overflow;
+pub(crate) struct Overflow;
 
 /// The subscriptions of a client, and the pushes that its connection has not taken yet.
-pub struct Inbox {
+pub(crate) struct Inbox {
     pub(super) id: u64,
     /// The client gets only this node's keyspace notifications, `BCAST` invalidations and MONITOR lines, because it
     /// subscribes on each node separately.
-    pub is_local: AtomicBool,
+    pub(crate) is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.
     has_pushes: AtomicBool,
@@ -65,7 +65,7 @@ enum Loss {
 
 impl Inbox {
     /// Creates an empty inbox. `wake` is called when the inbox becomes non-empty or gets a gap.
-    pub fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+    pub(crate) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             id,
             is_local: AtomicBool::new(false),
@@ -79,12 +79,12 @@ impl Inbox {
         })
     }
 
-    pub fn set_protocol(&self, protocol: Protocol) {
+    pub(crate) fn set_protocol(&self, protocol: Protocol) {
         self.state.lock().protocol = protocol;
     }
 
     /// Marks the connection as closed, so that clients that redirect invalidations to it can notice.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Relaxed);
     }
 
@@ -94,19 +94,19 @@ impl Inbox {
 
     /// Returns whether [`take`](Self::take) would return pushes or an error.
     #[inline]
-    pub fn has_pushes(&self) -> bool {
+    pub(crate) fn has_pushes(&self) -> bool {
         self.has_pushes.load(Relaxed)
     }
 
     /// Takes all pushes. Fails if any were lost.
-    pub fn take(&self) -> Result<Vec<u8>, Overflow> {
+    pub(crate) fn take(&self) -> Result<Vec<u8>, Overflow> {
         let mut state = self.state.lock();
         self.has_pushes.store(false, Relaxed);
         if state.loss.is_some() { Err(Overflow) } else { Ok(std::mem::take(&mut state.bytes)) }
     }
 
     /// Returns whether a message was lost before it reached this inbox.
-    pub fn has_gap(&self) -> bool {
+    pub(crate) fn has_gap(&self) -> bool {
         self.state.lock().loss == Some(Loss::Gap)
     }
 
@@ -128,7 +128,7 @@ impl Inbox {
     }
 
     /// Appends a push that is encoded for this client alone.
-    pub fn push(&self, write: impl FnOnce(&mut Reply<'_>)) {
+    pub(crate) fn push(&self, write: impl FnOnce(&mut Reply<'_>)) {
         self.append(INBOX_MAX_BYTES, |bytes, protocol| write(&mut Reply::new(bytes, protocol)));
     }
 
@@ -165,20 +165,20 @@ impl Inbox {
     }
 
     #[inline]
-    pub fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.is_subscribed.load(Relaxed)
     }
 
-    pub fn subscriptions(&self, kind: Subscription) -> Vec<Vec<u8>> {
+    pub(crate) fn subscriptions(&self, kind: Subscription) -> Vec<Vec<u8>> {
         self.names.lock()[kind as usize].iter().cloned().collect()
     }
 
-    pub fn count(&self, kind: Subscription) -> usize {
+    pub(crate) fn count(&self, kind: Subscription) -> usize {
         self.names.lock()[kind as usize].len()
     }
 
     /// Returns the size of the subscribed names and of the queued pushes.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.names_bytes.load(Relaxed) + self.state.lock().bytes.len()
     }
 

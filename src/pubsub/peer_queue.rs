@@ -12,7 +12,7 @@ use crate::limits::{PEER_CHUNK_BYTES, PEER_QUEUE_MAX_BYTES};
 
 /// A bounded queue that never blocks its writers. One task reads it, in chunks of whole records.
 #[derive(Default)]
-pub struct PeerQueue {
+pub(crate) struct PeerQueue {
     state: Mutex<State>,
     filled: Notify,
     /// Signalled when the reader has finished a chunk.
@@ -128,7 +128,7 @@ impl PeerQueue {
 
     /// Waits until the reader has finished the records appended so far, or until `deadline`. Returns at once if an
     /// earlier flush timed out and the reader has not advanced since.
-    pub async fn flush(&self, deadline: Instant) {
+    pub(crate) async fn flush(&self, deadline: Instant) {
         let wanted_bytes = self.state.lock().pushed_bytes;
         loop {
             let advanced = self.advanced.notified();
@@ -143,13 +143,13 @@ impl PeerQueue {
     }
 
     /// Like `flush`, but waits even for a stalled reader.
-    pub async fn drain(&self, deadline: Instant) {
+    pub(crate) async fn drain(&self, deadline: Instant) {
         self.state.lock().is_stalled = false;
         self.flush(deadline).await;
     }
 
     /// Makes `until_confirmed` wait for the records appended so far.
-    pub fn await_confirmation(&self) {
+    pub(crate) fn await_confirmation(&self) {
         let mut state = self.state.lock();
         state.awaited_bytes = state.pushed_bytes;
     }
@@ -160,7 +160,7 @@ impl PeerQueue {
     }
 
     /// Returns whether the node confirms the awaited records before `deadline`. Does not wait for a late node.
-    pub async fn until_confirmed(&self, deadline: Instant) -> bool {
+    pub(crate) async fn until_confirmed(&self, deadline: Instant) -> bool {
         let wanted_bytes = self.state.lock().awaited_bytes;
         let outcome = || {
             let state = self.state.lock();
@@ -181,7 +181,7 @@ impl PeerQueue {
     }
 
     /// Records that the node has all chunks taken so far. `is_prompt` says that the last one took little time.
-    pub fn note_confirmed(&self, is_prompt: bool) {
+    pub(crate) fn note_confirmed(&self, is_prompt: bool) {
         let mut state = self.state.lock();
         state.confirmed_bytes = state.pushed_bytes - state.bytes as u64;
         state.is_late &= state.bytes > if is_prompt { PEER_CHUNK_BYTES } else { 0 };
@@ -215,7 +215,7 @@ impl PeerQueue {
     }
 
     /// Marks the previous chunk as finished, and waits for the next one. Cancel-safe.
-    pub async fn next(&self) -> Bytes {
+    pub(crate) async fn next(&self) -> Bytes {
         self.note_finished();
         loop {
             if let Some(chunk) = self.pop() {
@@ -247,20 +247,20 @@ impl PeerQueue {
     }
 
     /// Returns the gap that the node would have if nothing more reached it.
-    pub fn undelivered(&self) -> Option<Gap> {
+    pub(crate) fn undelivered(&self) -> Option<Gap> {
         self.state.lock().undelivered()
     }
 
-    pub fn note_gap(&self, gap: Gap) {
+    pub(crate) fn note_gap(&self, gap: Gap) {
         self.state.lock().note_gap(gap);
     }
 
-    pub fn take_gap(&self) -> Option<Gap> {
+    pub(crate) fn take_gap(&self) -> Option<Gap> {
         self.state.lock().gap.take()
     }
 
     /// Drops all records, and notes a gap if they, or the chunk that the reader is sending, include a message.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.gap = state.undelivered();
         // The caller delegates the gap, after which no later reply depends on the dropped records.
@@ -276,7 +276,7 @@ impl PeerQueue {
     }
 
     /// Returns whether records were dropped since the last call.
-    pub fn take_dropped(&self) -> bool {
+    pub(crate) fn take_dropped(&self) -> bool {
         std::mem::take(&mut self.state.lock().has_dropped)
     }
 }

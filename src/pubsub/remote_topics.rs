@@ -18,7 +18,7 @@ const LIFETIME: Duration = Duration::from_secs(4);
 
 /// Changes to a client's subscriptions that other nodes may not know yet. The second variant includes the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unannounced {
+pub(crate) enum Unannounced {
     /// Subscriber counts have changed.
     Counts,
     /// There are new channels or patterns, of any kind, whose messages other nodes may not be sending yet.
@@ -27,7 +27,7 @@ pub enum Unannounced {
 
 /// How much this node knows of another node's subscriber counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub(crate) enum Known {
     /// Only the counts that have changed recently. The node must be asked for all.
     Changes,
     /// The node is sending all its counts.

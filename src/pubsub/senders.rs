@@ -11,19 +11,19 @@ use crate::types::NodeId;
 const CHUNK_INTERVAL_MAX: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Default)]
-pub struct Sender {
+pub(crate) struct Sender {
     /// The ID of the process that sent the latest chunk.
-    pub process: Option<u64>,
+    pub(crate) process: Option<u64>,
     /// The number of chunks received from all of the node's processes.
-    pub chunks: u64,
+    pub(crate) chunks: u64,
     /// The number of messages among them, without keyspace notifications.
-    pub messages: u64,
+    pub(crate) messages: u64,
     /// The process has sent all its messages and is shutting down.
-    pub has_left: bool,
+    pub(crate) has_left: bool,
     /// The number of the node's earlier processes that ended without `has_left`.
-    pub crashes: u64,
+    pub(crate) crashes: u64,
     /// The notifications that the last of these may not have sent. Its end may be noticed much later.
-    pub crash_gap: Option<Gap>,
+    pub(crate) crash_gap: Option<Gap>,
     chunk_at: Option<Instant>,
     /// The nodes for which the process holds counted messages that they have not confirmed.
     pub(super) late_nodes: Vec<NodeId>,

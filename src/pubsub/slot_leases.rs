@@ -17,7 +17,7 @@ use crate::types::{NodeId, SLOT_COUNT, Slot};
 
 /// One bit for each slot. Missing bytes at the end are zero.
 #[derive(Clone, Default, Encode, Decode)]
-pub struct SlotBits(Vec<u8>);
+pub(crate) struct SlotBits(Vec<u8>);
 
 impl SlotBits {
     pub(super) fn contains(&self, slot: Slot) -> bool {
@@ -36,10 +36,10 @@ impl SlotBits {
 }
 
 /// The slots of this node's channels, and the leases that it has granted.
-pub struct GrantedLeases {
+pub(crate) struct GrantedLeases {
     state: Mutex<Granted>,
     /// Leases granted by the node's previous process may be valid until this time.
-    pub unknown_until: Instant,
+    pub(crate) unknown_until: Instant,
 }
 
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl GrantedLeases {
         }
     }
 
-    pub fn grant(&self, holder: NodeId) -> SlotBits {
+    pub(crate) fn grant(&self, holder: NodeId) -> SlotBits {
         let mut state = self.state.lock();
         state.current.insert(holder, Instant::now() + SLOT_LEASE);
         if state.patterns > 0 { SlotBits::all() } else { state.slots.clone() }
@@ -118,14 +118,14 @@ impl GrantedLeases {
     }
 
     /// Returns the holder and expiry of each lease that must be revoked.
-    pub fn outdated(&self) -> BTreeMap<NodeId, Instant> {
+    pub(crate) fn outdated(&self) -> BTreeMap<NodeId, Instant> {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.outdated.retain(|_, end| *end > now);
         state.outdated.clone()
     }
 
     /// Records that a holder has released the lease that expires at `end`.
-    pub fn note_revoked(&self, holder: NodeId, end: Instant) {
+    pub(crate) fn note_revoked(&self, holder: NodeId, end: Instant) {
         let outdated = &mut self.state.lock().outdated;
         if outdated.get(&holder) == Some(&end) {
             outdated.remove(&holder);
@@ -135,7 +135,7 @@ impl GrantedLeases {
 
 /// This node's lease on one peer's slots.
 #[derive(Default)]
-pub struct HeldLease(Mutex<Held>);
+pub(crate) struct HeldLease(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
@@ -161,7 +161,7 @@ impl HeldLease {
 
     /// Gets a new lease from `request` if a message was published while there was no unexpired lease. Only one task may
     /// call this.
-    pub async fn renew(&self, request: impl Future<Output = Option<SlotBits>>) {
+    pub(crate) async fn renew(&self, request: impl Future<Output = Option<SlotBits>>) {
         {
             let mut held = self.0.lock();
             if !held.is_needed || held.is_retired {
@@ -182,7 +182,7 @@ impl HeldLease {
     }
 
     /// Releases the lease, including one that is still in flight.
-    pub fn revoke(&self) {
+    pub(crate) fn revoke(&self) {
         self.0.lock().is_revoked = true;
     }
 

@@ -11,16 +11,16 @@ use crate::resp::Protocol;
 
 /// Identifies a tracker across the cluster. A client's writes carry it, to distinguish them from other clients'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TrackerId(pub u64);
+pub(crate) struct TrackerId(pub u64);
 
 impl TrackerId {
     /// Stands for the server, and for any client that does not track.
-    pub const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
 }
 
 /// The keys for which a client gets invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TrackingMode {
+pub(crate) enum TrackingMode {
     /// All keys that it has read.
     #[default]
     Reads,
@@ -33,28 +33,28 @@ pub enum TrackingMode {
 }
 
 #[derive(Clone, Default)]
-pub struct TrackingOptions {
-    pub mode: TrackingMode,
+pub(crate) struct TrackingOptions {
+    pub(crate) mode: TrackingMode,
     /// The client that gets the invalidations in place of this one (`CLIENT TRACKING ON REDIRECT`).
-    pub redirect: Option<Arc<Inbox>>,
+    pub(crate) redirect: Option<Arc<Inbox>>,
     /// An invalidation has found the redirect target disconnected.
-    pub is_redirect_broken: bool,
+    pub(crate) is_redirect_broken: bool,
     /// The client gets no invalidations for its own writes.
-    pub no_loop: bool,
+    pub(crate) no_loop: bool,
     /// The prefixes of [`TrackingMode::Broadcast`].
-    pub prefixes: Vec<Vec<u8>>,
+    pub(crate) prefixes: Vec<Vec<u8>>,
 }
 
-pub struct Tracker {
-    pub id: TrackerId,
+pub(crate) struct Tracker {
+    pub(crate) id: TrackerId,
     pub(super) inbox: Arc<Inbox>,
     pub(super) options: Mutex<TrackingOptions>,
     /// The number of writes and scripts that the client has started.
     pub(super) writes: AtomicU64,
     /// Tracking has been confirmed to the client, so it may have a cache.
-    pub has_begun: AtomicBool,
+    pub(crate) has_begun: AtomicBool,
     /// The client's current command has changed keys on this node. If it is blocked, its pushes wait for the reply.
-    pub holds_pushes: AtomicBool,
+    pub(crate) holds_pushes: AtomicBool,
     /// Keys that the current command reads but the table cannot track; `None` stands for any key.
     untracked: Mutex<Vec<Option<Vec<u8>>>>,
 }
@@ -72,47 +72,47 @@ impl Tracker {
         }
     }
 
-    pub fn options(&self) -> TrackingOptions {
+    pub(crate) fn options(&self) -> TrackingOptions {
         self.options.lock().clone()
     }
 
     /// Returns the number of prefixes and their total length.
-    pub fn prefix_sizes(&self) -> (usize, usize) {
+    pub(crate) fn prefix_sizes(&self) -> (usize, usize) {
         let prefixes = &self.options.lock().prefixes;
         (prefixes.len(), prefixes.iter().map(Vec::len).sum())
     }
 
-    pub fn mode(&self) -> TrackingMode {
+    pub(crate) fn mode(&self) -> TrackingMode {
         self.options.lock().mode
     }
 
     /// Returns the ID of the client to which invalidations are redirected, or 0.
-    pub fn redirect(&self) -> i64 {
+    pub(crate) fn redirect(&self) -> i64 {
         self.options.lock().redirect.as_ref().map_or(0, |inbox| inbox.id as i64)
     }
 
-    pub fn note_write(&self) {
+    pub(crate) fn note_write(&self) {
         self.writes.fetch_add(1, Relaxed);
     }
 
     /// Records keys that the client must not cache from the next reply.
-    pub fn note_untracked<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn note_untracked<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.untracked.lock().extend(keys.map(|key| Some(key.to_vec())));
     }
 
     /// Like `note_untracked`, when the keys are not known.
-    pub fn note_unknown_reads(&self) {
+    pub(crate) fn note_unknown_reads(&self) {
         self.untracked.lock().push(None);
     }
 
     /// Invalidates the keys recorded as untracked. Must be called after the reply has been written.
-    pub fn invalidate_untracked(&self) {
+    pub(crate) fn invalidate_untracked(&self) {
         let keys = std::mem::take(&mut *self.untracked.lock());
         keys.iter().for_each(|key| self.invalidate(key.as_deref().as_ref().map(std::slice::from_ref)));
     }
 
     /// Tells the client to drop some keys, or all keys with `None`.
-    pub fn invalidate(&self, keys: Option<&[&[u8]]>) {
+    pub(crate) fn invalidate(&self, keys: Option<&[&[u8]]>) {
         let options = &mut *self.options.lock();
         let receiver = options.redirect.as_ref().unwrap_or(&self.inbox);
         if options.redirect.is_some() && receiver.is_closed() {
@@ -130,7 +130,7 @@ impl Tracker {
 }
 
 /// Appends an invalidation of some keys, or of all with `None`. In RESP2, only a subscribed redirect target gets one.
-pub fn push_invalidation(receiver: &Inbox, is_redirected: bool, keys: Option<&[&[u8]]>) {
+pub(crate) fn push_invalidation(receiver: &Inbox, is_redirected: bool, keys: Option<&[&[u8]]>) {
     receiver.push(|reply| {
         let head: &[&[u8]] = match reply.protocol() {
             Protocol::Resp3 => &[b"invalidate"],

@@ -30,13 +30,13 @@ use crate::limits::TRACKED_KEYS_MAX_BYTES;
 use crate::types::prefixes::prefixes_of;
 
 #[derive(Default)]
-pub struct Tracking {
+pub(crate) struct Tracking {
     state: Mutex<State>,
     is_wanted: AtomicBool,
     /// Signalled for each new tracker.
-    pub demand: Notify,
+    pub(crate) demand: Notify,
     /// Becomes true once this cluster node has heard from the leaders of all shards, or has timed out waiting for them.
-    pub is_listening: watch::Sender<bool>,
+    pub(crate) is_listening: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -49,16 +49,16 @@ struct State {
     feeds: Vec<Arc<PeerQueue>>,
 }
 
-pub struct TrackingCounts {
-    pub clients: usize,
-    pub keys: usize,
+pub(crate) struct TrackingCounts {
+    pub(crate) clients: usize,
+    pub(crate) keys: usize,
     /// (Key, client) pairs.
-    pub items: usize,
-    pub prefixes: usize,
+    pub(crate) items: usize,
+    pub(crate) prefixes: usize,
 }
 
 impl Tracking {
-    pub fn start(&self, id: TrackerId, inbox: &Arc<Inbox>) -> Arc<Tracker> {
+    pub(crate) fn start(&self, id: TrackerId, inbox: &Arc<Inbox>) -> Arc<Tracker> {
         let tracker = Arc::new(Tracker::new(id, Arc::clone(inbox)));
         let mut state = self.state.lock();
         state.trackers.insert(id, Arc::clone(&tracker));
@@ -68,7 +68,7 @@ impl Tracking {
     }
 
     /// Replaces the options of a tracker. The new prefixes must include its current ones.
-    pub fn configure(&self, tracker: &Arc<Tracker>, options: TrackingOptions) {
+    pub(crate) fn configure(&self, tracker: &Arc<Tracker>, options: TrackingOptions) {
         let mut state = self.state.lock();
         for prefix in &options.prefixes {
             state.prefixes.entry(prefix.clone()).or_default().insert(tracker.id, Arc::clone(tracker));
@@ -77,7 +77,7 @@ impl Tracking {
     }
 
     /// Removes a tracker. Its keys stay in the table until they change or are evicted, or the last tracker is removed.
-    pub fn stop(&self, tracker: &Tracker) {
+    pub(crate) fn stop(&self, tracker: &Tracker) {
         let mut state = self.state.lock();
         state.trackers.remove(&tracker.id);
         for prefix in &tracker.options.lock().prefixes {
@@ -92,7 +92,7 @@ impl Tracking {
         drop(state);
     }
 
-    pub fn set_feeds(&self, feeds: Vec<Arc<PeerQueue>>) {
+    pub(crate) fn set_feeds(&self, feeds: Vec<Arc<PeerQueue>>) {
         let mut state = self.state.lock();
         state.feeds = feeds;
         self.note_demand(&state);
@@ -102,13 +102,13 @@ impl Tracking {
         self.is_wanted.store(!state.trackers.is_empty() || !state.feeds.is_empty(), Relaxed);
     }
 
-    pub fn set_keys_max(&self, keys_max: usize) {
+    pub(crate) fn set_keys_max(&self, keys_max: usize) {
         let mut state = self.state.lock();
         state.keys_max = keys_max;
         state.evict();
     }
 
-    pub fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
         let reader = KeyReader { tracker: tracker.id, writes: tracker.writes.load(Relaxed) };
         for key in keys {
             self.state.lock().insert(key, reader);
@@ -116,7 +116,7 @@ impl Tracking {
     }
 
     /// Records a key that a script is about to read. The script's client may be on any node.
-    pub fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
+    pub(crate) fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
         let mut state = self.state.lock();
         if !state.note_script_read(tracker, key) {
             PeerQueue::push_to_all(state.feeds.iter().map(Arc::as_ref), || {
@@ -129,17 +129,17 @@ impl Tracking {
 
     /// Returns whether any local tracker or other node needs invalidations.
     #[inline]
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         self.is_wanted.load(Relaxed)
     }
 
     /// Returns whether any local tracker or other node may need an invalidation of this key.
-    pub fn wants(&self, key: &[u8]) -> bool {
+    pub(crate) fn wants(&self, key: &[u8]) -> bool {
         let state = self.state.lock();
         !state.feeds.is_empty() || state.keys.contains(key) || state.prefixes_matching(key).next().is_some()
     }
 
-    pub fn invalidate(&self, writer: TrackerId, keys: &[&[u8]]) {
+    pub(crate) fn invalidate(&self, writer: TrackerId, keys: &[&[u8]]) {
         let mut state = self.state.lock();
         PeerQueue::push_to_all(state.feeds.iter().map(Arc::as_ref), || {
             let keys_bytes: usize = keys.iter().map(|key| VARINT_MAX_BYTES + key.len()).sum();
@@ -157,12 +157,12 @@ impl Tracking {
     }
 
     /// Notifies the trackers of all nodes that any key may have changed.
-    pub fn invalidate_all(&self) {
+    pub(crate) fn invalidate_all(&self) {
         PeerQueue::push_to_all(self.state.lock().feeds.iter().map(Arc::as_ref), || vec![0]);
         self.invalidate_all_here();
     }
 
-    pub fn invalidate_all_here(&self) {
+    pub(crate) fn invalidate_all_here(&self) {
         let mut state = self.state.lock();
         let _freed_without_the_lock = std::mem::take(&mut state.keys);
         for tracker in state.trackers.values().filter(|tracker| tracker.has_begun.load(Relaxed)) {
@@ -172,7 +172,7 @@ impl Tracking {
     }
 
     /// Applies the records that another node has sent through its feed for this node. Fails if a record is corrupt.
-    pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
+    pub(crate) fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(records, "invalidations");
         while reader.remaining() > 0 {
             match reader.u8()? {
@@ -189,7 +189,7 @@ impl Tracking {
         Ok(())
     }
 
-    pub fn counts(&self) -> TrackingCounts {
+    pub(crate) fn counts(&self) -> TrackingCounts {
         let State { trackers, keys, prefixes, .. } = &*self.state.lock();
         TrackingCounts { clients: trackers.len(), keys: keys.len(), items: keys.readers(), prefixes: prefixes.len() }
     }

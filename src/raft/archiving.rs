@@ -34,7 +34,7 @@ impl Group {
 
     /// Returns the newest entry whose effects a client may have seen, or `None` unless this node is the leader and
     /// holds the lease. No follower has applied a later entry (see `notices::announced_commit`).
-    pub fn leader_position(&self) -> Option<LogId> {
+    pub(crate) fn leader_position(&self) -> Option<LogId> {
         self.gate().leader_position()
     }
 }
@@ -54,20 +54,20 @@ impl Group {
     }
 
     /// Whether the last trim or `release` stopped at an unarchived entry. If so, the caller should trim again soon.
-    pub fn is_held_for_archive(&self) -> bool {
+    pub(crate) fn is_held_for_archive(&self) -> bool {
         self.is_held_for_archive.load(Relaxed)
     }
 
-    pub fn archive_lacks(&self, index: LogIndex) -> bool {
+    pub(crate) fn archive_lacks(&self, index: LogIndex) -> bool {
         self.log.first_unarchived().is_some_and(|first| first <= index)
     }
 
-    pub fn unarchived_bytes(&self) -> u64 {
+    pub(crate) fn unarchived_bytes(&self) -> u64 {
         self.log.first_unarchived().map_or(0, |first| self.log.bytes_from(first))
     }
 
     /// Like [`Group::purge`], but keeps unarchived entries while there is disk space for them.
-    pub async fn release(&self, upto: LogIndex) -> Result<(), SnapshotError> {
+    pub(crate) async fn release(&self, upto: LogIndex) -> Result<(), SnapshotError> {
         match self.keep_for_archive(upto.0 + 1).await?.checked_sub(1) {
             Some(upto) => self.purge(LogIndex(upto)).await,
             None => Ok(()),
@@ -75,7 +75,7 @@ impl Group {
     }
 
     /// Runs `look` while no entry is being applied. Returns the last applied entry and the result of `look`.
-    pub async fn between_entries<T: Send + 'static>(
+    pub(crate) async fn between_entries<T: Send + 'static>(
         &self,
         look: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(Option<LogId>, T), SnapshotError> {

@@ -23,6 +23,6 @@ pub(super) fn boottime_ns() -> u64 {
 }
 
 /// Advances the clock as if the machine had been suspended for `duration`. For fault injection in tests.
-pub fn pretend_sleep(duration: Duration) {
+pub(crate) fn pretend_sleep(duration: Duration) {
     SLEPT_NS.fetch_add(duration.as_nanos() as u64, Relaxed);
 }

@@ -57,7 +57,7 @@ impl Group {
     }
 
     /// Returns whether the snapshot that a restart needs was deleted. Blocking.
-    pub fn lacks_snapshot(&self) -> bool {
+    pub(crate) fn lacks_snapshot(&self) -> bool {
         // A rebuild removes the files too, but only those of a stopped group.
         self.snapshot_index().is_some_and(|index| snapshot::is_missing(&self.dir, index))
             && self.leadership().borrow().role != Role::Stopped
@@ -85,7 +85,7 @@ impl Group {
     ///
     /// While there is disk space, entries are also retained for a replica that is catching up from a snapshot, for an
     /// absent voter, and for the backup archive.
-    pub async fn trim_log(&self) -> Result<(), SnapshotError> {
+    pub(crate) async fn trim_log(&self) -> Result<(), SnapshotError> {
         let Some(contained) = self.snapshot_index() else { return Ok(()) };
         // A group with one member has no lagging replicas.
         let alone =

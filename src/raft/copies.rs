@@ -19,8 +19,8 @@ use crate::types::NodeId;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CopyProgress {
     /// Bytes that the receiver has acknowledged.
-    pub sent_bytes: u64,
-    pub total_bytes: u64,
+    pub(crate) sent_bytes: u64,
+    pub(crate) total_bytes: u64,
 }
 
 /// The replicas of one group that are receiving a snapshot or catching up after one.

@@ -34,7 +34,7 @@ pub(super) fn stopped(id: ShardId, error: &dyn std::fmt::Display) -> GroupError 
 impl GroupError {
     /// Returns whether the group's files are corrupt, missing or inconsistent, so that a retry cannot succeed. The
     /// owner of the state machine can classify [`GroupError::Machine`] more precisely.
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         match self {
             GroupError::Io { .. } => false,
             GroupError::Log(error) => error.is_damage(),

@@ -40,23 +40,23 @@ pub struct GroupStatus {
     pub term: u64,
     pub leader: Option<NodeId>,
     pub state: Role,
-    pub last_log_index: Option<u64>,
-    pub committed: Option<u64>,
-    pub applied: Option<u64>,
+    pub(crate) last_log_index: Option<u64>,
+    pub(crate) committed: Option<u64>,
+    pub(crate) applied: Option<u64>,
     /// The last index that the snapshot contains.
     pub snapshot_index: Option<u64>,
     pub purged_index: Option<u64>,
     /// In a joint configuration, both the old and the new voters.
-    pub voters: BTreeSet<NodeId>,
-    pub learners: BTreeSet<NodeId>,
-    pub is_changing: bool,
+    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) learners: BTreeSet<NodeId>,
+    pub(crate) is_changing: bool,
     /// On the leader, the last index known to be replicated to each other replica.
-    pub matched: BTreeMap<NodeId, Option<u64>>,
+    pub(crate) matched: BTreeMap<NodeId, Option<u64>>,
     /// This voter may have lost entries and has not caught up, so its vote counts only under the rules of `tally`.
-    pub untrusted: bool,
+    pub(crate) untrusted: bool,
     /// This replica has applied entries that its leader lacks, because an operator accepted their loss. It rejects
     /// further entries and must be rebuilt.
-    pub contradicted: bool,
+    pub(crate) contradicted: bool,
 }
 
 pub(super) type Core = Raft<TypeConfig, Adapter>;
@@ -284,7 +284,8 @@ impl Group {
     }
 
     /// Waits until a leader is known and returns its ID. Fails if the group stops first.
-    pub async fn wait_leader(&self) -> Result<NodeId, GroupError> {
+    #[cfg(test)]
+    pub(crate) async fn wait_leader(&self) -> Result<NodeId, GroupError> {
         let mut leadership = self.leadership();
         let known = leadership.wait_for(|now| now.leader.is_some() || now.role == Role::Stopped).await;
         known.ok().and_then(|now| now.leader).ok_or_else(|| self.stop_reason())
@@ -369,12 +370,12 @@ impl Group {
     }
 
     /// Injects a bug that allows reads without a lease, so that a test can prove that it detects stale reads.
-    pub fn plant_reads_without_lease(&self) {
+    pub(crate) fn plant_reads_without_lease(&self) {
         self.gate.ignore_lease();
     }
 
     /// Sets whether this replica's state has diverged from the log. An unfit replica rejects leadership transfers.
-    pub fn set_unfit(&self, is_unfit: bool) {
+    pub(crate) fn set_unfit(&self, is_unfit: bool) {
         self.gate.unfit.store(is_unfit, Release);
     }
 
@@ -383,7 +384,7 @@ impl Group {
     }
 
     /// Returns the term of the last applied entry. This replica has applied all commits of earlier terms.
-    pub fn applied_term(&self) -> u64 {
+    pub(crate) fn applied_term(&self) -> u64 {
         self.gate.applied_term.load(Acquire)
     }
 
@@ -422,11 +423,11 @@ impl Group {
         stopped(self.id, &reason.as_deref().unwrap_or("its task has exited"))
     }
 
-    pub fn is_contradicted(&self) -> bool {
+    pub(crate) fn is_contradicted(&self) -> bool {
         self.gate.contradicted.load(Acquire)
     }
 
-    pub fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         let Some(core) = self.core.get() else { return false };
         core.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
@@ -438,7 +439,7 @@ impl Group {
         }
     }
 
-    pub fn status_as_leader(&self) -> Option<GroupStatus> {
+    pub(crate) fn status_as_leader(&self) -> Option<GroupStatus> {
         let leads = self.leadership.borrow().role == Role::Leader;
         leads.then(|| self.status()).filter(|status| status.state == Role::Leader)
     }

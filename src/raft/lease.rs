@@ -56,11 +56,11 @@ pub(super) fn lease_of(election_max: Duration) -> Duration {
 /// This node's view of a group's leadership, as last published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    pub term: u64,
-    pub leader: Option<NodeId>,
+    pub(crate) term: u64,
+    pub(crate) leader: Option<NodeId>,
     pub role: Role,
     /// This node is the leader, has applied an entry of its term, and holds the lease.
-    pub lease: bool,
+    pub(crate) lease: bool,
 }
 
 impl Leadership {

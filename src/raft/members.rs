@@ -32,16 +32,16 @@ const UNRESPONSIVE_TIMEOUTS: u32 = 3;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// The term of the leader that reported the membership.
-    pub term: u64,
+    pub(crate) term: u64,
     /// In a joint configuration, only the new voters.
-    pub voters: BTreeSet<NodeId>,
-    pub learners: BTreeSet<NodeId>,
+    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) learners: BTreeSet<NodeId>,
     /// The group is in a joint configuration, so the old voters still vote too.
-    pub is_joint: bool,
+    pub(crate) is_joint: bool,
 }
 
 impl Members {
-    pub fn contains(&self, node: NodeId) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 }
@@ -126,7 +126,7 @@ impl Group {
     }
 
     /// Returns the members that have not responded to this leader recently.
-    pub fn unheard(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn unheard(&self) -> BTreeSet<NodeId> {
         let since_ns =
             boottime_ns().saturating_sub((self.timing().election_max() * UNRESPONSIVE_TIMEOUTS).as_nanos() as u64);
         self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).into_set()
@@ -137,18 +137,18 @@ impl Group {
     }
 
     /// Whether a replica is receiving a snapshot or catching up after one. If so, the caller should trim again soon.
-    pub fn sends_copies(&self) -> bool {
+    pub(crate) fn sends_copies(&self) -> bool {
         self.member().is_some_and(|member| member.copies.any())
     }
 
     /// Returns whether the log is retained for a replica that is receiving a snapshot or catching up after one.
-    pub fn holds_log(&self) -> bool {
+    pub(crate) fn holds_log(&self) -> bool {
         self.member().is_some_and(|member| member.copies.are_held())
     }
 
     /// Sets the initial voters of a new group, with their bus addresses. Call it on one of the voters, or on several
     /// with the same `members`. The membership is on disk when this returns.
-    pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
+    pub(crate) async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
         let members: BTreeMap<u64, PeerNode> =
             members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).into_map();
         match self.raft()?.initialize(members).await {
@@ -161,7 +161,12 @@ impl Group {
 
     /// Adds a learner, and waits up to `catch_up` until it has nearly all entries. For an existing member, only the
     /// address is updated. After [`MembershipError::Timeout`], the node is a member and continues to catch up.
-    pub async fn add_learner(&self, node: NodeId, address: &str, catch_up: Duration) -> Result<(), MembershipError> {
+    pub(crate) async fn add_learner(
+        &self,
+        node: NodeId,
+        address: &str,
+        catch_up: Duration,
+    ) -> Result<(), MembershipError> {
         let is_member = {
             let metrics = self.raft()?.metrics();
             let now = metrics.borrow_watched();
@@ -197,7 +202,7 @@ impl Group {
 
     /// Makes `voters`, which must all be members, the group's voters, using joint consensus. Removed voters become
     /// learners if `retain` is true, and otherwise leave the group. A retry after an error completes a partial change.
-    pub async fn change_voters(&self, voters: &BTreeSet<NodeId>, retain: bool) -> Result<(), MembershipError> {
+    pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>, retain: bool) -> Result<(), MembershipError> {
         let own = self.raft()?.node_id();
         if !voters.contains(&NodeId(*own)) && self.status().state == Role::Leader {
             return Err(MembershipError::Leads(*own));
@@ -269,7 +274,7 @@ impl Group {
     /// The lease is given up first, for the rest of the term, and new proposals are rejected during the transfer. If
     /// the target then fails to take over, the voters hold a normal election. The call times out if there is no new
     /// leader after a few election timeouts.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
+    pub(crate) async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
         let mut leadership = self.leadership();
         let before = *leadership.borrow();
         if before.role != Role::Leader {
@@ -301,7 +306,7 @@ impl Group {
 
     /// Accepts the loss of acknowledged entries: for a limited time, the reachable voters may elect the one with the
     /// longest log. For operators, when voters have lost entries and the one that may have them is gone for good.
-    pub fn trust_log(&self) {
+    pub(crate) fn trust_log(&self) {
         if let Some(member) = self.member() {
             member.votes.accept_loss();
             spawn_on(member.bus.runtime(), Member::trust_as_leader(Arc::downgrade(member), Arc::clone(&member.gate)));

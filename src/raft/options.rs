@@ -14,11 +14,11 @@ use crate::types::{NodeId, ShardId};
 /// After hearing from its leader, a follower votes for no other node for `election_max_ms`. It then waits a random time
 /// between `election_min_ms` and `election_max_ms` before it starts an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    pub heartbeat_ms: u64,
-    pub election_min_ms: u64,
+pub(crate) struct Timing {
+    pub(crate) heartbeat_ms: u64,
+    pub(crate) election_min_ms: u64,
     /// Also the time for which a voter rejects other candidates after hearing from a leader.
-    pub election_max_ms: u64,
+    pub(crate) election_max_ms: u64,
 }
 
 impl Default for Timing {
@@ -38,22 +38,22 @@ impl Timing {
 
 #[derive(Clone)]
 pub struct ClusterOptions {
-    pub bus: Arc<Bus>,
+    pub(crate) bus: Arc<Bus>,
     /// Must be the same on all nodes, because leases depend on it.
-    pub timing: Timing,
+    pub(crate) timing: Timing,
     /// Enables pre-vote, so that a partitioned node does not depose the leader when it returns.
-    pub pre_vote: bool,
+    pub(crate) pre_vote: bool,
     /// After a restart, do not vote until any lease that relies on this voter has expired. Only tests disable this.
-    pub quiet_after_start: bool,
+    pub(crate) quiet_after_start: bool,
     /// Acknowledged entries may be missing in a way that the log cannot detect, for example because it was deleted. The
     /// voter is then untrusted until it has caught up with a leader. Only tests set this.
-    pub may_have_lost: bool,
+    pub(crate) may_have_lost: bool,
     /// The maximum number of entries before the snapshot that are kept for slightly lagging replicas.
-    pub log_tail_entries: u64,
+    pub(crate) log_tail_entries: u64,
 }
 
 impl ClusterOptions {
-    pub fn new(bus: Arc<Bus>) -> Self {
+    pub(crate) fn new(bus: Arc<Bus>) -> Self {
         Self {
             bus,
             timing: Timing::default(),

@@ -252,7 +252,7 @@ pub(crate) struct Registry {
 }
 
 impl Screen {
-    pub fn of(bus: &Bus) -> Self {
+    pub(crate) fn of(bus: &Bus) -> Self {
         Registry::of(bus).screen.clone()
     }
 }

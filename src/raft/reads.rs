@@ -32,7 +32,7 @@ use crate::types::{LogIndex, NodeId};
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub(crate) enum ReadError {
     #[error("this node does not lead the shard")]
     NotLeader { leader: Option<NodeId> },
     #[error("a majority of the shard's replicas cannot be reached")]
@@ -46,11 +46,11 @@ pub enum ReadError {
 
 /// The point in the log that a linearizable read must wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPoint {
+pub(crate) struct ReadPoint {
     /// The index that must be applied first.
-    pub index: LogIndex,
+    pub(crate) index: LogIndex,
     /// The time to use for the read, if the leader supplied one. No entry after `index` has an earlier time.
-    pub time_ms: Option<i64>,
+    pub(crate) time_ms: Option<i64>,
 }
 
 impl From<LogIndex> for ReadPoint {
@@ -186,7 +186,7 @@ impl Member {
 impl Group {
     /// Confirms with a quorum that this node is the leader, and returns the index that must be applied before a read is
     /// linearizable ([`Group::wait_applied`]). Concurrent calls share a round.
-    pub async fn read_index(&self) -> Result<LogIndex, ReadError> {
+    pub(crate) async fn read_index(&self) -> Result<LogIndex, ReadError> {
         match self.member() {
             Some(member) => Ok(member.reads.of_leader(member).await?.index),
             // A standalone group has no other voter, so its applied state is current.
@@ -197,7 +197,7 @@ impl Group {
 
     /// Requests a read index from the leader and waits until this node has applied it. A local read is then
     /// linearizable. Concurrent calls share one request. Fails if no leader is known.
-    pub async fn follower_read_index(&self) -> Result<ReadPoint, ReadError> {
+    pub(crate) async fn follower_read_index(&self) -> Result<ReadPoint, ReadError> {
         let point = match self.member() {
             // A diverged replica may have applied different entries at the leader's read index.
             Some(_) if self.gate().stopped.load(SeqCst) || self.gate().contradicted.load(SeqCst) => {
@@ -212,18 +212,18 @@ impl Group {
 
     /// Allows commit notices to be delayed by up to [`COMMIT_NOTICE_DELAY`](crate::limits::COMMIT_NOTICE_DELAY), which
     /// saves messages under load.
-    pub fn delay_commit_notices(&self) {
+    pub(crate) fn delay_commit_notices(&self) {
         self.gate().notices.may_delay.store(true, Relaxed);
     }
 
     /// Makes the leader tell `follower` of the commit of `index` without the delay of `delay_commit_notices`.
-    pub fn hasten_commit_notice(&self, follower: NodeId, index: LogIndex) {
+    pub(crate) fn hasten_commit_notice(&self, follower: NodeId, index: LogIndex) {
         self.gate().notices.note(follower, index);
     }
 
     /// Sets the source of the local state machine's time, in ms. Followers use the leader's time for their reads.
     /// Has no effect without a bus, so it must be called again after [`Group::join`].
-    pub fn set_time(&self, time: impl Fn() -> i64 + Send + Sync + 'static) {
+    pub(crate) fn set_time(&self, time: impl Fn() -> i64 + Send + Sync + 'static) {
         if let Some(member) = self.member() {
             // A source that is already set is kept.
             let _ = member.reads.time.set(Box::new(time));
@@ -233,7 +233,7 @@ impl Group {
     /// Waits until an entry is applied on this node, for at most `ROUND_TIMEOUT`. The limit is needed because a
     /// partitioned replica may never learn of the commit, and a leader cannot commit while its followers wait for a
     /// snapshot. A timeout is reported as [`ReadError::Leader`].
-    pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ReadError> {
+    pub(crate) async fn wait_applied(&self, index: LogIndex) -> Result<(), ReadError> {
         match tokio::time::timeout(ROUND_TIMEOUT, self.gate().applied(index)).await {
             Ok(applied) => applied.map_err(|_| ReadError::Stopped),
             Err(_) => Err(ReadError::Leader(BusError::Timeout)),

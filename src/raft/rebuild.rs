@@ -41,11 +41,11 @@ const MARKER: &str = "REBUILD";
 const REMOVED: &str = "removed";
 
 /// The prefix of a group's files that describe the server rather than the data, and survive emptying the replica.
-pub const LASTING: &str = "lasting-";
+pub(crate) const LASTING: &str = "lasting-";
 
 /// How many terms to skip in order to overtake unreachable voters. They cannot have held this many elections since they
 /// were last heard from.
-pub const UNHEARD_TERMS: u64 = 1 << 20;
+pub(crate) const UNHEARD_TERMS: u64 = 1 << 20;
 
 /// The candidate or leader that a voter backs. The voter rejects requests whose `(term, node)` is lower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -56,7 +56,7 @@ pub struct Promise {
 
 /// Resets a replica to empty. Its group must not be open. After a crash during this call, [`is_half_empty`] reports
 /// whether [`finish_emptying`] must complete it.
-pub async fn empty_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
+pub(crate) async fn empty_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     let path = dir.to_owned();
     blocking(move || write_marker(&path, MARKER)).await??;
     finish_emptying(log, id, dir).await
@@ -66,7 +66,7 @@ pub async fn empty_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io:
 ///
 /// If the log still has the group's entries, nothing was lost yet. The marker is then removed and the reset is
 /// cancelled, because the conditions that justified it may no longer hold.
-pub async fn is_half_empty(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<bool> {
+pub(crate) async fn is_half_empty(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<bool> {
     let (dir, is_blank) = (dir.to_owned(), log.view(id).is_blank());
     let look = move || {
         let marker = dir.join(MARKER);
@@ -80,7 +80,7 @@ pub async fn is_half_empty(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io:
     blocking(look).await?
 }
 
-pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
+pub(crate) async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     // Reset the log first, so that the voter is untrusted whatever happens to its files.
     log.group_when_free(id).await?.begin_anew().await?;
     let dir = dir.to_owned();
@@ -95,7 +95,7 @@ pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> i
 
 /// Deletes a replica that is no longer a member of its group. The log keeps its vote. The group must not be open. After
 /// a crash during this call, [`finish_removal`] completes it.
-pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
+pub(crate) async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     finish_removal(log, id, dir).await?;
     let path = dir.to_owned();
     let put_aside = move || {
@@ -109,7 +109,7 @@ pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io
 }
 
 /// Completes [`remove_replica`]. A no-op if no removal has started.
-pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
+pub(crate) async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     let aside = dir.with_extension(REMOVED);
     if !aside.try_exists()? {
         return Ok(());
@@ -131,7 +131,7 @@ pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io
 }
 
 /// Returns whether the log has this node's vote in a group. If not, the node has never voted or has lost its votes.
-pub fn is_known(log: &Arc<SharedLog>, id: ShardId) -> bool {
+pub(crate) fn is_known(log: &Arc<SharedLog>, id: ShardId) -> bool {
     log.view(id).vote().is_some()
 }
 

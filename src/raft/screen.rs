@@ -16,21 +16,21 @@ pub(super) const NOT_ADMITTED: &str = "the nodes have not verified each other's 
 
 /// The set of admitted peers. All peers are admitted until the screen is closed.
 #[derive(Clone, Default)]
-pub struct Screen(Arc<RwLock<Option<BTreeSet<NodeId>>>>);
+pub(crate) struct Screen(Arc<RwLock<Option<BTreeSet<NodeId>>>>);
 
 impl Screen {
     /// Blocks every peer, including those that were admitted before.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         *self.0.write() = Some(BTreeSet::new());
     }
 
-    pub fn admit(&self, peer: NodeId) {
+    pub(crate) fn admit(&self, peer: NodeId) {
         if let Some(admitted) = &mut *self.0.write() {
             admitted.insert(peer);
         }
     }
 
-    pub fn admits(&self, peer: NodeId) -> bool {
+    pub(crate) fn admits(&self, peer: NodeId) -> bool {
         self.0.read().as_ref().is_none_or(|admitted| admitted.contains(&peer))
     }
 

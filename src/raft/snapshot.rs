@@ -49,20 +49,20 @@ const SUFFIX: &str = ".kvs";
 
 /// A snapshot as passed through openraft. The open handle keeps it readable after a newer one replaces the file.
 #[derive(Clone, Debug)]
-pub struct SnapshotFile {
-    pub path: PathBuf,
-    pub file: Arc<File>,
+pub(crate) struct SnapshotFile {
+    pub(crate) path: PathBuf,
+    pub(crate) file: Arc<File>,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("snapshot {path}: {fault}")]
 pub struct SnapshotFileError {
     pub path: PathBuf,
-    pub fault: Fault,
+    pub(crate) fault: Fault,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub(crate) enum Fault {
     #[error("{0}")]
     Damaged(String),
     #[error("format version {0} is not supported by this build")]
@@ -79,7 +79,7 @@ impl Fault {
 
 impl SnapshotFileError {
     /// Returns whether the file is corrupt or missing, so that a retry cannot succeed.
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         match &self.fault {
             Fault::Damaged(_) => true,
             Fault::TooNew(_) => false,
@@ -347,7 +347,7 @@ pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
 
 /// Returns the last log ID of the newest snapshot in `dir`, or `None` if there is none or it fails verification.
 /// Deletes temporary files, so the group must not be open. Blocking.
-pub fn contained(dir: &Path) -> Option<LogId> {
+pub(crate) fn contained(dir: &Path) -> Option<LogId> {
     verify(&newest(dir).ok()??).ok()?.meta.last_log_id
 }
 
@@ -362,7 +362,11 @@ pub(super) fn verify(path: &Path) -> Result<Described, SnapshotFileError> {
 
 /// Verifies the on-disk content of the snapshot at `index`. `pace` is called with the size of each chunk read, and
 /// cancels the check by returning false. Blocking.
-pub fn verify_paced(dir: &Path, index: u64, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), SnapshotFileError> {
+pub(crate) fn verify_paced(
+    dir: &Path,
+    index: u64,
+    pace: &mut dyn FnMut(usize) -> bool,
+) -> Result<(), SnapshotFileError> {
     let (mut file, described) = open(&path(dir, index))?;
     // Best effort: evict the file from the page cache, so that the reads go to the disk.
     let _ = rustix::fs::fadvise(&*file.file, 0, None, rustix::fs::Advice::DontNeed);

@@ -49,7 +49,7 @@ impl Current {
     }
 }
 
-pub struct Adapter {
+pub(crate) struct Adapter {
     /// The mutex only provides the `Sync` that openraft requires, and is never contended. `None` while a snapshot is
     /// being restored on another thread, and after that has failed.
     machine: Mutex<Option<Box<dyn StateMachine>>>,
@@ -297,7 +297,7 @@ enum Work {
     Write(SnapshotMeta, io::Result<Box<dyn SnapshotJob>>, PathBuf),
 }
 
-pub struct Builder {
+pub(crate) struct Builder {
     /// The mutex only provides the `Sync` that openraft requires.
     work: Mutex<Option<Work>>,
     current: Current,

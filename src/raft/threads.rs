@@ -38,7 +38,7 @@ tokio::task_local! {
 }
 
 /// Starts the bus's runtime, and sets the total number of threads that this process's groups may use.
-pub fn start_runtime(threads: usize) -> std::io::Result<Runtime> {
+pub(crate) fn start_runtime(threads: usize) -> std::io::Result<Runtime> {
     OTHERS.get_or_init(|| (1..threads).map(|_| OnceLock::new()).collect());
     let runtime = start_threads(RAFT_THREADS, 1)?;
     if threads > 1 {

@@ -11,9 +11,9 @@ pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type EntryPayload = openraft::alias::PayloadOf<TypeConfig>;
-pub type Membership = openraft::Membership<u64, PeerNode>;
-pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
-pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type Membership = openraft::Membership<u64, PeerNode>;
+pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 /// A callback for when entries are as durable as the fsync policy requires.
 pub type Flushed = openraft::storage::IOFlushed<TypeConfig>;
 
@@ -42,7 +42,7 @@ impl fmt::Display for Payload {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerNode {
     /// The `host:port` of the node's bus. Empty for a standalone server.
-    pub bus_address: String,
+    pub(crate) bus_address: String,
 }
 
 /// Binds all type parameters of openraft.
@@ -81,7 +81,7 @@ impl RaftTypeConfig for TypeConfig {
 pub struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {
-    pub fn new(callback: impl FnOnce(T) + Send + 'static) -> Self {
+    pub(crate) fn new(callback: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(callback))
     }
 }

@@ -4,7 +4,7 @@ use super::group::Group;
 
 impl Group {
     /// Returns whether this replica's raft timers are paused because the group is idle.
-    pub fn is_quiescent(&self) -> bool {
+    pub(crate) fn is_quiescent(&self) -> bool {
         let vote = self.member().and_then(|member| member.votes.vote());
         vote.is_some_and(|vote| self.gate().quiescence.is_under(vote.leader_id))
     }

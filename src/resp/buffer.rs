@@ -129,7 +129,7 @@ impl Closed {
 
 impl ReplyBuffer {
     /// Creates a buffer for data to append to `reply` later, limited to the space left in the reply's buffer.
-    pub fn beside(reply: &Reply<'_>) -> Self {
+    pub(crate) fn beside(reply: &Reply<'_>) -> Self {
         let mut buffer = Self::default();
         buffer.closed.limit = reply.left();
         buffer
@@ -150,7 +150,7 @@ impl ReplyBuffer {
 
     /// Returns whether the buffer has hit its limit, so that the replies may be incomplete.
     #[inline]
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn is_cut(&self) -> bool {
         self.closed.is_cut
     }
 
@@ -176,7 +176,7 @@ impl ReplyBuffer {
     }
 
     #[inline]
-    pub fn unsent(&self) -> usize {
+    pub(crate) fn unsent(&self) -> usize {
         self.len() - self.sent
     }
 
@@ -194,14 +194,15 @@ impl ReplyBuffer {
     }
 
     /// Discards a reply that starts at `start`, and restores the cut flag from before it.
-    pub fn take_back(&mut self, start: usize, was_cut: bool) {
+    pub(crate) fn take_back(&mut self, start: usize, was_cut: bool) {
         self.truncate(start);
         self.closed.is_cut = was_cut;
     }
 
     /// Returns the open chunk's bytes from `start` on, an offset in the whole buffer. Meant for a short reply that
     /// began in that chunk.
-    pub fn since(&self, start: usize) -> &[u8] {
+    #[cfg(test)]
+    pub(crate) fn since(&self, start: usize) -> &[u8] {
         self.open.get(start.saturating_sub(self.closed.bytes)..).unwrap_or_default()
     }
 
@@ -251,7 +252,7 @@ impl ReplyBuffer {
     }
 
     /// Passes all chunks to `take`. The buffer must not have been partly sent.
-    pub fn into_chunks(mut self, mut take: impl FnMut(Vec<u8>)) {
+    pub(crate) fn into_chunks(mut self, mut take: impl FnMut(Vec<u8>)) {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         while let Some(chunk) = self.closed.pop() {
             take(chunk);
@@ -262,7 +263,7 @@ impl ReplyBuffer {
     }
 
     /// Joins the chunks, freeing each as soon as it is copied. The buffer must not have been partly sent.
-    pub fn into_vec(mut self) -> Vec<u8> {
+    pub(crate) fn into_vec(mut self) -> Vec<u8> {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() {
             return self.open;
@@ -278,7 +279,7 @@ impl ReplyBuffer {
 
     /// Closes the open chunk if it is large, so that later appends do not reallocate and copy it.
     #[inline]
-    pub fn close_large(&mut self) {
+    pub(crate) fn close_large(&mut self) {
         if self.open.len() >= OUTPUT_CHUNK_BYTES {
             self.closed.close(&mut self.open);
         }
@@ -292,7 +293,7 @@ impl ReplyBuffer {
 
     /// Returns whether there is only the open chunk, so that [`first`](Self::first) is all the unsent data.
     #[inline]
-    pub fn is_one_chunk(&self) -> bool {
+    pub(crate) fn is_one_chunk(&self) -> bool {
         self.closed.chunks.is_empty()
     }
 
@@ -323,7 +324,7 @@ impl ReplyBuffer {
 
     /// Resets a buffer that has been sent completely, and returns its open chunk for reuse.
     #[inline]
-    pub fn take_open(&mut self) -> Vec<u8> {
+    pub(crate) fn take_open(&mut self) -> Vec<u8> {
         self.sent = 0;
         let mut open = std::mem::take(&mut self.open);
         open.clear();

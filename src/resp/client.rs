@@ -13,7 +13,7 @@ use redis_protocol::resp2::types::{BorrowedFrame, RangeFrame};
 
 const LINE_END: &[u8] = b"\r\n";
 
-pub fn push_request(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
+pub(crate) fn push_request(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     let args: Vec<_> = args.iter().map(|arg| BorrowedFrame::BulkString(arg.as_ref())).collect();
     let (request, start) = (BorrowedFrame::Array(&args), out.len());
     out.resize(start + request.encode_len(false), 0);
@@ -58,17 +58,17 @@ impl Value {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct ReplyLimits {
+pub(crate) struct ReplyLimits {
     /// Maximum length of a line, including its line ending.
-    pub line_max_bytes: u64,
-    pub bulk_max_bytes: u64,
+    pub(crate) line_max_bytes: u64,
+    pub(crate) bulk_max_bytes: u64,
     /// Maximum levels of nested arrays; 0 allows no array.
-    pub depth_max: usize,
+    pub(crate) depth_max: usize,
 }
 
 /// Why a reply cannot be decoded. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReplyError {
+pub(crate) enum ReplyError {
     #[error("the server closed the connection")]
     Closed,
     #[error("the reply is not valid RESP")]
@@ -82,7 +82,7 @@ pub enum ReplyError {
 
 /// What the caller must append to [`ReplyDecoder::input`] next. Appending less means that the stream has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needed {
+pub(crate) enum Needed {
     /// A line with its `\n`, but at most this many bytes.
     Line(u64),
     /// This many bytes. The number comes from the peer, so do not allocate it in advance.
@@ -91,7 +91,7 @@ pub enum Needed {
 
 /// Decodes one reply. The caller does the I/O, blocking or not: it reads what is [`needed`](Self::needed) and calls
 /// [`advance`](Self::advance) until that returns the reply.
-pub struct ReplyDecoder {
+pub(crate) struct ReplyDecoder {
     limits: ReplyLimits,
     input: Vec<u8>,
     /// The bytes of `input` that have been checked.
@@ -102,22 +102,22 @@ pub struct ReplyDecoder {
 }
 
 impl ReplyDecoder {
-    pub fn new(limits: ReplyLimits) -> Self {
+    pub(crate) fn new(limits: ReplyLimits) -> Self {
         let needed = Needed::Line(limits.line_max_bytes);
         Self { limits, input: Vec::new(), checked_bytes: 0, needed, open_arrays: Vec::new() }
     }
 
-    pub fn needed(&self) -> Needed {
+    pub(crate) fn needed(&self) -> Needed {
         self.needed
     }
 
     /// Returns the buffer to which the caller appends what it reads.
-    pub fn input(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn input(&mut self) -> &mut Vec<u8> {
         &mut self.input
     }
 
     /// Checks the appended bytes, and returns the reply if it is complete.
-    pub fn advance(&mut self) -> Result<Option<Value>, ReplyError> {
+    pub(crate) fn advance(&mut self) -> Result<Option<Value>, ReplyError> {
         let new_bytes = (self.input.len() - self.checked_bytes) as u64;
         let ends_element = match std::mem::replace(&mut self.needed, Needed::Line(self.limits.line_max_bytes)) {
             Needed::Bytes(count) if new_bytes == count => true,
@@ -183,7 +183,7 @@ impl ReplyDecoder {
     }
 
     /// Reads one reply from a blocking stream. The outer error is the stream's, the inner one the reply's.
-    pub fn read_from(&mut self, stream: &mut impl BufRead) -> io::Result<Result<Value, ReplyError>> {
+    pub(crate) fn read_from(&mut self, stream: &mut impl BufRead) -> io::Result<Result<Value, ReplyError>> {
         loop {
             match self.needed {
                 Needed::Line(max) => stream.by_ref().take(max).read_until(b'\n', &mut self.input)?,

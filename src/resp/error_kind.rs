@@ -6,11 +6,11 @@
 
 use super::ReplyReader;
 
-pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
-pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
+pub(crate) const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
+pub(crate) const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
     to the node that you are connected to; ask for less, or ask the leader";
 /// The error that replaces the replies of executed commands if they exceed the client's output buffer limit.
-pub const REPLIES_OVER_LIMIT: &str =
+pub(crate) const REPLIES_OVER_LIMIT: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 /// The prefix of the error for a write that only some shards executed.
 pub(crate) const IN_PART: &str = "ERR executed in part";

@@ -20,9 +20,10 @@ pub(crate) mod error_kind;
 mod parser;
 mod reader;
 mod reply;
-pub mod samples;
+pub(crate) mod samples;
 
 pub use buffer::ReplyBuffer;
-pub use parser::{ParseLimits, Parsed, ProtocolError, RequestParser};
-pub use reader::ReplyReader;
+pub(crate) use parser::ProtocolError;
+pub use parser::{ParseLimits, Parsed, RequestParser};
+pub(crate) use reader::ReplyReader;
 pub use reply::{Protocol, Reply};

@@ -155,7 +155,7 @@ impl RequestParser {
     /// arguments within the limits, and appends their ranges to `out`. If it returns false, nothing has changed, and
     /// the caller must use [`parse`](Self::parse).
     #[inline]
-    pub fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
+    pub(crate) fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
         if self.args_left > 0 || !limits.authenticated || buffer.get(self.consumed) != Some(&b'*') {
             return false;
         }
@@ -207,7 +207,7 @@ impl RequestParser {
     }
 
     /// Appends the buffer ranges of the request's arguments. Must not be called for an inline request.
-    pub fn ranges_into(&self, out: &mut Vec<Range<usize>>) {
+    pub(crate) fn ranges_into(&self, out: &mut Vec<Range<usize>>) {
         debug_assert!(!self.is_inline, "inline arguments are in the parser");
         let base = self.base;
         out.extend(self.args[..self.arg_count()].iter().map(|range| base + range.start..base + range.end));
@@ -215,7 +215,7 @@ impl RequestParser {
 
     /// Returns whether the request was inline. Its arguments are then stored in the parser, and are valid only until
     /// the next call of [`parse`](Self::parse).
-    pub fn is_inline(&self) -> bool {
+    pub(crate) fn is_inline(&self) -> bool {
         self.is_inline
     }
 
@@ -250,7 +250,8 @@ impl RequestParser {
         self.wanted
     }
 
-    pub fn is_inside_request(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_inside_request(&self) -> bool {
         self.args_left > 0
     }
 

@@ -8,45 +8,45 @@ use crate::types::number::parse_i64;
 const LINE_END: &[u8] = b"\r\n";
 
 /// A cursor over replies. As an iterator it yields the bytes of each reply, nested elements included.
-pub struct ReplyReader<'a> {
+pub(crate) struct ReplyReader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> ReplyReader<'a> {
-    pub fn new(replies: &'a [u8]) -> Self {
+    pub(crate) fn new(replies: &'a [u8]) -> Self {
         Self { rest: replies }
     }
 
-    pub fn rest(&self) -> &'a [u8] {
+    pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
     /// Returns the text of the next reply, if it is an error.
-    pub fn error(&self) -> Option<&'a [u8]> {
+    pub(crate) fn error(&self) -> Option<&'a [u8]> {
         self.rest.strip_prefix(b"-")?.split(|&byte| byte == b'\r').next()
     }
 
     /// Returns whether the remaining input is exactly one nil, in either protocol.
-    pub fn is_nil(&self) -> bool {
+    pub(crate) fn is_nil(&self) -> bool {
         matches!(self.rest, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }
 
-    pub fn integer(&mut self) -> i64 {
+    pub(crate) fn integer(&mut self) -> i64 {
         self.header().expect("the reply is an integer")
     }
 
     /// Reads an array header and returns the number of elements; 0 for a nil array.
-    pub fn array(&mut self) -> usize {
+    pub(crate) fn array(&mut self) -> usize {
         self.header().and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
     }
 
-    pub fn bulk(&mut self) -> &'a [u8] {
+    pub(crate) fn bulk(&mut self) -> &'a [u8] {
         let bulk = self.raw();
         &bulk[line_end(bulk) + LINE_END.len()..bulk.len() - LINE_END.len()]
     }
 
     /// Reads a reply of any type except an attribute, and returns it still encoded.
-    pub fn raw(&mut self) -> &'a [u8] {
+    pub(crate) fn raw(&mut self) -> &'a [u8] {
         let (reply, rest) = self.rest.split_at(length(self.rest));
         self.rest = rest;
         reply

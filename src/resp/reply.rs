@@ -46,7 +46,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes a simple string. Line breaks become spaces.
-    pub fn simple(&mut self, text: &str) {
+    pub(crate) fn simple(&mut self, text: &str) {
         self.line(b'+', text);
     }
 
@@ -115,12 +115,12 @@ impl<'a> Reply<'a> {
 
     /// Returns whether the buffer is cut, so that work which only produces replies may stop.
     #[inline]
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn is_cut(&self) -> bool {
         self.closed.as_ref().is_some_and(|closed| closed.is_cut())
     }
 
     /// Like `is_cut`, but checks the limit first. Many writes, such as numbers and nulls, do not check it.
-    pub fn check_limit(&mut self) -> bool {
+    pub(crate) fn check_limit(&mut self) -> bool {
         self.closed.as_mut().is_some_and(|closed| closed.check_limit(self.out))
     }
 
@@ -165,7 +165,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    pub fn null_array(&mut self) {
+    pub(crate) fn null_array(&mut self) {
         match self.protocol {
             Protocol::Resp2 => self.raw(b"*-1\r\n"),
             Protocol::Resp3 => self.raw(b"_\r\n"),
@@ -210,7 +210,7 @@ impl<'a> Reply<'a> {
     /// Writes the header of attributes for the next reply. A key and a value must follow for each pair. In RESP2,
     /// writes nothing and returns false, and the pairs must not follow.
     #[must_use]
-    pub fn attribute(&mut self, pairs: usize) -> bool {
+    pub(crate) fn attribute(&mut self, pairs: usize) -> bool {
         match self.protocol {
             Protocol::Resp2 => false,
             Protocol::Resp3 => {
@@ -221,7 +221,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes a double as formatted at a feature level. Scripts can read the reply, so it must match on all replicas.
-    pub fn double_at(&mut self, value: f64, level: Level) {
+    pub(crate) fn double_at(&mut self, value: f64, level: Level) {
         self.double_text(format_f64_at(value, level).as_bytes());
     }
 
@@ -232,12 +232,12 @@ impl<'a> Reply<'a> {
 
     /// Writes a double that is already formatted, such as a result of INCREX. In RESP2, a bulk string. INCRBYFLOAT and
     /// HINCRBYFLOAT return strings in both versions, so they use [`bulk`](Self::bulk).
-    pub fn human_long_double(&mut self, text: &str) {
+    pub(crate) fn human_long_double(&mut self, text: &str) {
         self.double_text(text.as_bytes());
     }
 
     /// Writes a boolean. In RESP2, the integer 1 or 0.
-    pub fn boolean(&mut self, value: bool) {
+    pub(crate) fn boolean(&mut self, value: bool) {
         self.raw(match (self.protocol, value) {
             (Protocol::Resp2, false) => b":0\r\n",
             (Protocol::Resp2, true) => b":1\r\n",
@@ -250,7 +250,7 @@ impl<'a> Reply<'a> {
     ///
     /// # Panics
     /// If `extension` is not three bytes long.
-    pub fn verbatim(&mut self, extension: &str, text: &[u8]) {
+    pub(crate) fn verbatim(&mut self, extension: &str, text: &[u8]) {
         assert_eq!(extension.len(), 3, "a verbatim string's format has a name of three bytes");
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
@@ -271,7 +271,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes an integer of any size from its decimal digits. In RESP2, a bulk string.
-    pub fn big_number(&mut self, digits: &str) {
+    pub(crate) fn big_number(&mut self, digits: &str) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(digits.as_bytes()),
             Protocol::Resp3 => self.line(b'(', digits),

@@ -4,7 +4,7 @@ use super::{Protocol, Reply};
 
 /// Writes the sample of the named type. Returns the error reply if the name is unknown or the protocol lacks the type.
 #[expect(clippy::approx_constant, reason = "the double is Redis's, and not meant to be pi")]
-pub fn write(name: &[u8], reply: &mut Reply<'_>) -> Result<(), &'static str> {
+pub(crate) fn write(name: &[u8], reply: &mut Reply<'_>) -> Result<(), &'static str> {
     match String::from_utf8_lossy(name).to_ascii_lowercase().as_str() {
         "string" => reply.bulk(b"Hello World"),
         "integer" => reply.integer(12_345),

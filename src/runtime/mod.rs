@@ -24,18 +24,19 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 use crate::limits::THREAD_STACK_BYTES;
 pub(crate) use run_queue::spawn_queued;
-pub use run_queue::{RunQueue, has_waited_in_queue, queued};
+pub(crate) use run_queue::{RunQueue, has_waited_in_queue, queued};
+pub use tasks::spawn;
+pub(crate) use tasks::spawn_blocking;
 pub(crate) use tasks::{join_all, run_blocking, spawn_on};
-pub use tasks::{spawn, spawn_blocking};
 
 /// The name of the threads that run the bus and the raft groups.
-pub const RAFT_THREADS: &str = "kvorum-raft";
+pub(crate) const RAFT_THREADS: &str = "kvorum-raft";
 
 /// How long a thread for blocking work may be idle before it ends. tokio uses its idle threads in turn, so after a
 /// burst about as many remain as jobs arrive within this time, each with its stack and allocator cache.
 const IDLE_THREAD_LIFETIME: Duration = Duration::from_secs(1);
 
-pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
+pub(crate) fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name(name)
@@ -51,7 +52,7 @@ static FLUSH_REQUESTS: AtomicU64 = AtomicU64::new(0);
 
 /// Asks the runtimes' threads to flush their allocator caches between jobs. jemalloc trims a cache only while its
 /// thread allocates, and after a mass deletion each cached block keeps a different slab alive.
-pub fn flush_allocator_caches() {
+pub(crate) fn flush_allocator_caches() {
     FLUSH_REQUESTS.fetch_add(1, Relaxed);
 }
 
@@ -86,7 +87,7 @@ pub(crate) fn purge_allocator() {
 }
 
 /// Yields to the tasks that are already ready. Unlike tokio's `yield_now`, does not poll the OS for events.
-pub async fn yield_to_ready() {
+pub(crate) async fn yield_to_ready() {
     let mut is_back = false;
     std::future::poll_fn(|context| {
         if std::mem::replace(&mut is_back, true) {
@@ -100,7 +101,7 @@ pub async fn yield_to_ready() {
 
 /// Runs blocking work, while the thread's other tasks continue on another thread. Unlike tokio's `block_in_place`, this
 /// also releases the run queue's tasks, and does not panic on a current-thread runtime.
-pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     run_queue::release_others();
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
@@ -112,7 +113,7 @@ pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
 ///
 /// If the blocking work ends before that, the tasks stay on this thread. The blocking pool starts jobs in order, so the
 /// takeover starts before the job submitted here.
-pub fn wait_for_relief() {
+pub(crate) fn wait_for_relief() {
     /// Bounds the wait if all threads of the pool are busy.
     const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(10);
     if Handle::try_current().is_ok() {

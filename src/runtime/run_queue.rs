@@ -44,7 +44,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Runner>> = const { RefCell::new(None) };
 }
 
-pub struct RunQueue {
+pub(crate) struct RunQueue {
     runtime: Handle,
     has_several_threads: bool,
     inbox: Mutex<Inbox>,
@@ -55,7 +55,7 @@ pub struct RunQueue {
 
 impl RunQueue {
     /// Starts the process-wide queue that [`queued`] uses.
-    pub fn install(runtime: &Handle) -> io::Result<()> {
+    pub(crate) fn install(runtime: &Handle) -> io::Result<()> {
         Self::start(runtime).map(|queue| drop(INSTALLED.set(queue)))
     }
 
@@ -248,7 +248,7 @@ impl Runner {
 
 /// Runs `work` on the [`RunQueue`], if this runtime has one. A panic propagates to the caller, and dropping the
 /// returned future cancels the work.
-pub fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
+pub(crate) fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
     match INSTALLED.get().filter(|queue| queue.is_on_own_runtime()) {
         Some(queue) => queue.spawn(Box::pin(work)),
         None => Box::pin(work),
@@ -265,7 +265,7 @@ pub(crate) fn spawn_queued(work: Work) {
 
 /// Returns whether the current runner has polled other tasks before this one. The caller has then waited its turn, and
 /// gains little by yielding. Returns true at most once per poll, because the caller may go on to wake other tasks.
-pub fn has_waited_in_queue() -> bool {
+pub(crate) fn has_waited_in_queue() -> bool {
     CURRENT.with_borrow_mut(|current| current.as_mut().is_some_and(|runner| std::mem::take(&mut runner.polls) > 0))
 }
 

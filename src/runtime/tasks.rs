@@ -26,7 +26,7 @@ fn spawn_boxed<T: Send + 'static>(runtime: &Handle, task: BoxFuture<'static, T>)
     runtime.spawn(task)
 }
 
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let work = move || {
         super::flush_cache_if_asked();
         work()

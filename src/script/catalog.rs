@@ -18,14 +18,14 @@ pub struct Program {
     /// The SHA-1 of a script, or the name of a function.
     pub name: String,
     /// The function's 1-based number in its library, or 0 for a script.
-    pub function: usize,
+    pub(crate) function: usize,
     pub flags: ScriptFlags,
     /// Static analysis proves that the program is read-only.
-    pub only_reads: bool,
+    pub(crate) only_reads: bool,
     /// Static analysis proves that the program accesses no keys.
-    pub uses_no_keys: bool,
+    pub(crate) uses_no_keys: bool,
     /// Static analysis proves that the program only accesses the keys in KEYS.
-    pub keeps_to_declared_keys: bool,
+    pub(crate) keeps_to_declared_keys: bool,
 }
 
 fn source_of(text: &[u8]) -> Result<Arc<Source>, String> {
@@ -54,11 +54,11 @@ impl Program {
 }
 
 #[derive(Debug)]
-pub struct Library {
-    pub name: String,
-    pub source: Arc<Source>,
+pub(crate) struct Library {
+    pub(crate) name: String,
+    pub(crate) source: Arc<Source>,
     /// In order of registration.
-    pub functions: Vec<Declaration>,
+    pub(crate) functions: Vec<Declaration>,
     only_reads: bool,
     uses_no_keys: bool,
     _mark: Arc<()>,
@@ -66,7 +66,7 @@ pub struct Library {
 
 impl Library {
     /// Compiles a library and runs it to register its functions. Returns the error reply if it is invalid or too large.
-    pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
+    pub(crate) fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
         // Validate with a fixed edition: libraries are stored, so every build must accept the same ones.
         let functions = compile(&source, (true, Edition::First), is_late)?;
@@ -84,7 +84,7 @@ impl Library {
     }
 
     /// Estimates the memory used by the source and the functions. Even a short source can register many functions.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         const FUNCTION_BYTES: usize = 256;
         let bytes = |it: &Declaration| FUNCTION_BYTES + 3 * it.name.len() + it.description.as_ref().map_or(0, Vec::len);
         self.source.bytes() + self.functions.iter().map(bytes).sum::<usize>()
@@ -93,7 +93,7 @@ impl Library {
 
 /// A set of libraries in which all function names are distinct.
 #[derive(Clone, Default)]
-pub struct Libraries {
+pub(crate) struct Libraries {
     by_name: BTreeMap<String, Arc<Library>>,
     /// Keyed by the lower-case name.
     functions: BTreeMap<Vec<u8>, Arc<Program>>,
@@ -102,30 +102,30 @@ pub struct Libraries {
 
 impl Libraries {
     /// Iterates over the libraries in name order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
         self.by_name.values()
     }
 
-    pub fn get(&self, name: &str) -> Option<&Arc<Library>> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Library>> {
         self.by_name.get(name)
     }
 
     /// Looks up a function by name, ignoring case.
-    pub fn function(&self, name: &[u8]) -> Option<&Arc<Program>> {
+    pub(crate) fn function(&self, name: &[u8]) -> Option<&Arc<Program>> {
         self.functions.get(name).or_else(|| self.functions.get(&name.to_ascii_lowercase()))
     }
 
-    pub fn function_count(&self) -> usize {
+    pub(crate) fn function_count(&self) -> usize {
         self.functions.len()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the libraries that a new one could conflict with: `name`, and those that define one of `functions`.
     #[must_use]
-    pub fn concerning(&self, name: &str, functions: &[Declaration]) -> Self {
+    pub(crate) fn concerning(&self, name: &str, functions: &[Declaration]) -> Self {
         let owner =
             |it: &Declaration| self.get(&name_of_library(&self.function(it.name.as_bytes())?.source.text).ok()?);
         let mut some = Self::default();
@@ -137,7 +137,7 @@ impl Libraries {
     }
 
     /// Adds a library. Returns the error reply if its name or one of its function names is taken.
-    pub fn add(&mut self, library: &Arc<Library>) -> Result<(), String> {
+    pub(crate) fn add(&mut self, library: &Arc<Library>) -> Result<(), String> {
         if self.by_name.contains_key(&library.name) {
             return Err(format!("ERR Library '{}' already exists", library.name));
         }
@@ -162,7 +162,7 @@ impl Libraries {
         Ok(())
     }
 
-    pub fn remove(&mut self, name: &str) -> bool {
+    pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
         self.bytes -= library.bytes();
         for function in &library.functions {
@@ -174,7 +174,7 @@ impl Libraries {
 
 /// The script cache. When full, it evicts the oldest script added by EVAL, or failing that by SCRIPT LOAD.
 #[derive(Default)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     by_name: BTreeMap<String, Arc<Program>>,
     by_text: hashbrown::HashMap<Arc<[u8]>, Arc<Program>>,
     evaluated: VecDeque<Arc<Program>>,
@@ -183,21 +183,21 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub fn named(&self, name: &Sha1) -> Option<&Arc<Program>> {
+    pub(crate) fn named(&self, name: &Sha1) -> Option<&Arc<Program>> {
         self.by_name.get(std::str::from_utf8(name).ok()?)
     }
 
-    pub fn with_text(&self, text: &[u8]) -> Option<&Arc<Program>> {
+    pub(crate) fn with_text(&self, text: &[u8]) -> Option<&Arc<Program>> {
         self.by_text.get(text)
     }
 
     /// Returns the number of scripts and their size in bytes.
-    pub fn size(&self) -> (usize, usize) {
+    pub(crate) fn size(&self) -> (usize, usize) {
         (self.by_name.len(), self.bytes)
     }
 
     /// Adds a script unless its SHA-1 is cached. `is_loaded` marks it as added by SCRIPT LOAD, even if cached.
-    pub fn add(&mut self, script: &Arc<Program>, is_loaded: bool) {
+    pub(crate) fn add(&mut self, script: &Arc<Program>, is_loaded: bool) {
         if self.by_name.contains_key(&script.name) {
             let at = is_loaded.then(|| self.evaluated.iter().position(|other| Arc::ptr_eq(other, script))).flatten();
             return self.loaded.extend(at.and_then(|at| self.evaluated.remove(at)));

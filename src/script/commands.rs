@@ -28,13 +28,13 @@ const ARITY: CommandError = CommandError::Static("ERR Wrong number of args calli
 const NOT_ALLOWED: CommandError = CommandError::Static("ERR This Redis command is not allowed from script");
 const READ_ONLY: CommandError = CommandError::Static("ERR Write commands are not allowed from read-only scripts.");
 /// The error for a key outside the single slot that a script or its command may access.
-pub const OTHER_SLOT: CommandError =
+pub(crate) const OTHER_SLOT: CommandError =
     CommandError::Static("ERR Script attempted to access keys that do not hash to the same slot");
 const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
 );
 /// The error for a search by a script that the dispatcher did not send to the transaction driver as a search.
-pub const NO_SEARCH: CommandError =
+pub(crate) const NO_SEARCH: CommandError =
     CommandError::Static("ERR to search, a script must name the command in its text or its arguments");
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");

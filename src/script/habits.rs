@@ -33,17 +33,17 @@ pub enum Habit {
 
 impl Habit {
     /// Returns the prediction for an undoable call with these declared keys.
-    pub fn of_call(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
+    pub(crate) fn of_call(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
         HabitKey::new(invocation, keys).habit()
     }
 }
 
 /// Identifies a script or function in the table. Calls whose first key has a hash tag are tracked separately.
 #[derive(Clone, Copy, Debug)]
-pub struct HabitKey(u64);
+pub(crate) struct HabitKey(u64);
 
 impl HabitKey {
-    pub fn new(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
+    pub(crate) fn new(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
         let has_tag = keys.first().is_some_and(|key| hashed_part(key).len() < key.len());
         let digest = u64::from_le_bytes(std::array::from_fn(|at| invocation.source[at]));
@@ -64,7 +64,7 @@ impl HabitKey {
     }
 
     /// Records whether a call left its slots.
-    pub fn note(self, has_left: bool) {
+    pub(crate) fn note(self, has_left: bool) {
         let known = self.place().load(Relaxed) ^ self.0;
         let state = match known {
             _ if has_left => LEAVES,

@@ -10,15 +10,15 @@ pub struct ScriptFlags(u8);
 const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 impl ScriptFlags {
-    pub const NO_WRITES: Self = Self(1);
+    pub(crate) const NO_WRITES: Self = Self(1);
     /// The script may write while memory usage is above `maxmemory`.
-    pub const ALLOW_OOM: Self = Self(1 << 1);
+    pub(crate) const ALLOW_OOM: Self = Self(1 << 1);
     /// The script is rejected in a cluster.
-    pub const NO_CLUSTER: Self = Self(1 << 3);
+    pub(crate) const NO_CLUSTER: Self = Self(1 << 3);
     /// On a member port, the script may access keys in several slots.
-    pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
+    pub(crate) const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
     /// The script declares its flags, possibly none. Otherwise the flags do not tell whether it writes.
-    pub const DECLARED: Self = Self(1 << 7);
+    pub(crate) const DECLARED: Self = Self(1 << 7);
 
     pub(super) fn named(name: &[u8]) -> Option<Self> {
         NAMES.iter().position(|other| other.as_bytes() == name).map(|bit| Self(1 << bit))
@@ -28,21 +28,21 @@ impl ScriptFlags {
         Self(self.0 | other.0)
     }
 
-    pub fn has(self, flag: Self) -> bool {
+    pub(crate) fn has(self, flag: Self) -> bool {
         self.0 & flag.0 != 0
     }
 
-    pub fn names(self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn names(self) -> impl Iterator<Item = &'static str> {
         NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 >> bit & 1 == 1).map(|(_, name)| name)
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Declaration {
+pub(crate) struct Declaration {
     /// The function's name as registered. FCALL matches it ignoring case.
-    pub name: String,
-    pub description: Option<Vec<u8>>,
-    pub flags: ScriptFlags,
+    pub(crate) name: String,
+    pub(crate) description: Option<Vec<u8>>,
+    pub(crate) flags: ScriptFlags,
 }
 
 /// Validates the name of a library or function.

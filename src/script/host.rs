@@ -10,7 +10,7 @@ use crate::storage::StorageError;
 use crate::types::{Db, UnixMs};
 
 /// Precedes the error of a discarded script if its host can only discard the whole transaction.
-pub const TRANSACTION_DISCARDED: &str = "EXECABORT Transaction discarded because of: ";
+pub(crate) const TRANSACTION_DISCARDED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// Why a script is aborted. The script cannot catch an abort.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub enum Abort {
 
 /// A local failure to finish a script that other replicas may finish. The stored data is intact.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The operating system refused a memory mapping.
     #[error(
         "cannot map memory for a Lua interpreter: {0}; raise the server's address space limit (ulimit -v) or free memory"
@@ -39,12 +39,12 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub fn of(error: &StorageError) -> Option<&Self> {
+    pub(crate) fn of(error: &StorageError) -> Option<&Self> {
         if let StorageError::Io(error) = error { error.get_ref()?.downcast_ref() } else { None }
     }
 
     /// Converts a fault to an ordinary error reply, for scripts outside the log, where no replica has to stop.
-    pub fn to_reply(error: CommandError) -> CommandError {
+    pub(crate) fn to_reply(error: CommandError) -> CommandError {
         let fault = if let CommandError::Storage(error) = &error { Self::of(error) } else { None };
         fault.map(|fault| CommandError::Text(format!("ERR {fault}"))).unwrap_or(error)
     }
@@ -59,23 +59,23 @@ impl From<Fault> for StorageError {
 
 /// Returns true once compiling a client's script or library has taken too long. For a source that was accepted earlier
 /// it must always return false, because every node has to load that source.
-pub type IsLate<'l> = &'l dyn Fn() -> bool;
+pub(crate) type IsLate<'l> = &'l dyn Fn() -> bool;
 
 /// The inputs of a call besides its request.
 #[derive(Clone, Copy)]
 pub struct Environment<'e> {
-    pub db: Db,
+    pub(crate) db: Db,
     /// The current time, which is frozen for the duration of the call.
-    pub now: UnixMs,
+    pub(crate) now: UnixMs,
     /// Microseconds that TIME adds to `now`, so that scripts in the same millisecond see different times.
-    pub micros: u64,
+    pub(crate) micros: u64,
     /// The seed of `math.random`.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Determines step costs and the interpreter's behavior. Commands of a later feature level are treated as unknown.
-    pub level: Level,
-    pub shared: Shared,
+    pub(crate) level: Level,
+    pub(crate) shared: Shared,
     /// The keyspaces that are at their `maxmemory`. A logged script gets the leader's, as recorded in the entry.
-    pub full_keyspaces: &'e FullKeyspaces,
+    pub(crate) full_keyspaces: &'e FullKeyspaces,
 }
 
 /// An event to report to the statistics, MONITOR or ACL LOG.

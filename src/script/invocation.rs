@@ -45,16 +45,16 @@ impl Kind {
     }
 
     /// Returns whether the request contains the script's source, as in EVAL.
-    pub fn has_text(self) -> bool {
+    pub(crate) fn has_text(self) -> bool {
         self.0.is_multiple_of(Self::FORMS)
     }
 
-    pub fn is_function(self) -> bool {
+    pub(crate) fn is_function(self) -> bool {
         self.0 % Self::FORMS == 2
     }
 
     #[must_use]
-    pub fn read_only(self) -> Self {
+    pub(crate) fn read_only(self) -> Self {
         Self(self.0 % Self::FORMS + Self::FORMS)
     }
 
@@ -69,21 +69,21 @@ pub struct Invocation<'a> {
     pub kind: Kind,
     pub is_read_only: bool,
     /// Commands that need memory are rejected, unless the script has already written.
-    pub is_over_memory: bool,
+    pub(crate) is_over_memory: bool,
     /// The script may call DEBUG, because `DEBUG SET-DISABLE-DENY-SCRIPTS` is on.
-    pub may_debug: bool,
+    pub(crate) may_debug: bool,
     /// The script may access keys of any slot, because one shard owns all slots or the transaction driver runs it.
-    pub may_cross_slots: bool,
+    pub(crate) may_cross_slots: bool,
     /// The script may access the slots of its declared keys. Unless `may_cross_slots` is set, accessing any other slot
     /// aborts the script, and its request is undone and run again by the transaction driver. So does using a second
     /// storage engine in a log entry, even with `may_cross_slots`.
-    pub is_undoable: bool,
+    pub(crate) is_undoable: bool,
     /// Commands that add to a full keyspace are rejected, unless the script has already removed data. Without this
     /// flag, the transaction driver also skips the `maxmemory` check of the script's first write.
-    pub obeys_keyspace_limits: bool,
+    pub(crate) obeys_keyspace_limits: bool,
     pub source: SourceId,
     /// The function's 1-based number in its library, or 0 for a script.
-    pub function: usize,
+    pub(crate) function: usize,
     pub budget: Budget,
     /// The name of the calling user, if that user has restrictions or the script may flush. In the latter case, a space
     /// and the client's address follow from level 8 on.
@@ -96,11 +96,11 @@ pub struct Invocation<'a> {
     /// The INFO sections that the script may request, as generated on the client's node.
     pub info: Option<&'a [u8]>,
     /// The encoded [`Subscriptions`](super::Subscriptions) of the client's node, if PUBSUB or PUBLISH may need them.
-    pub subscriptions: Option<&'a [u8]>,
+    pub(crate) subscriptions: Option<&'a [u8]>,
     /// The encoded [`Renames`](crate::command::renames::Renames) of the client's node, if it has any.
-    pub renames: Option<&'a [u8]>,
+    pub(crate) renames: Option<&'a [u8]>,
     /// The ID under which the keys that the script reads are tracked for client-side caching.
-    pub tracker: Option<u64>,
+    pub(crate) tracker: Option<u64>,
 }
 
 impl<'a> Invocation<'a> {
@@ -171,7 +171,10 @@ impl<'a> Invocation<'a> {
 
 /// Returns the command that the client sent, and its arguments without the invocation.
 #[inline]
-pub fn as_sent<'r, 'a>(spec: &'static CommandSpec, args: &'r [&'a [u8]]) -> (&'static CommandSpec, &'r [&'a [u8]]) {
+pub(crate) fn as_sent<'r, 'a>(
+    spec: &'static CommandSpec,
+    args: &'r [&'a [u8]],
+) -> (&'static CommandSpec, &'r [&'a [u8]]) {
     let split = spec.flags.has(Flags::SCRIPT).then(|| Invocation::split(args)).flatten();
     split.map_or((spec, args), |(invocation, request)| (invocation.kind.spec(), request))
 }

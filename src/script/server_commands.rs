@@ -30,23 +30,23 @@ const TOO_MANY_RECEIVERS: CommandError = CommandError::Static(
 
 /// The subscriber counts of channels or patterns, as known to the client's node. They may include other nodes' clients.
 #[derive(Default)]
-pub struct Channels {
+pub(crate) struct Channels {
     /// If true, channels that are not listed count as having no subscribers.
-    pub is_complete: bool,
-    pub subscribers: BTreeMap<Vec<u8>, usize>,
+    pub(crate) is_complete: bool,
+    pub(crate) subscribers: BTreeMap<Vec<u8>, usize>,
 }
 
 /// The data that PUBSUB and PUBLISH report.
-pub struct Subscriptions {
-    pub patterns: usize,
+pub(crate) struct Subscriptions {
+    pub(crate) patterns: usize,
     /// The ordinary channels and the shard channels.
-    pub channels: [Channels; 2],
+    pub(crate) channels: [Channels; 2],
     /// The subscriber counts of patterns. Present only if PUBLISH must count its receivers.
-    pub of_patterns: Option<Channels>,
+    pub(crate) of_patterns: Option<Channels>,
 }
 
 impl Subscriptions {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         push_varint(&mut out, self.patterns as u64);
         for Channels { is_complete, subscribers } in self.channels.iter().chain(&self.of_patterns) {
@@ -71,7 +71,7 @@ impl Subscriptions {
     }
 
     /// Fails if the script may use the reply of a PUBLISH or SPUBLISH, but its receivers were not all counted.
-    pub fn check_counted(&self, is_sharded: bool, channel: &[u8]) -> Result<(), CommandError> {
+    pub(crate) fn check_counted(&self, is_sharded: bool, channel: &[u8]) -> Result<(), CommandError> {
         let Channels { is_complete, subscribers } = &self.channels[usize::from(is_sharded)];
         let is_counted = |patterns: &Channels| {
             (is_sharded || patterns.is_complete) && (*is_complete || subscribers.contains_key(channel))

@@ -14,9 +14,9 @@ use super::header::name_of_library;
 use super::usage::Usage;
 
 /// The SHA-256 of a source.
-pub type SourceId = [u8; 32];
+pub(crate) type SourceId = [u8; 32];
 /// A SHA-1 in lower-case hexadecimal digits.
-pub type Sha1 = [u8; 40];
+pub(crate) type Sha1 = [u8; 40];
 
 /// All sources that are referenced in this process.
 static SOURCES: RwLock<BTreeMap<SourceId, Weak<Source>>> = RwLock::new(BTreeMap::new());
@@ -24,8 +24,8 @@ static SOURCES: RwLock<BTreeMap<SourceId, Weak<Source>>> = RwLock::new(BTreeMap:
 /// The source of a script or library. Each distinct text is stored once per process.
 #[derive(Debug)]
 pub struct Source {
-    pub id: SourceId,
-    pub text: Arc<[u8]>,
+    pub(crate) id: SourceId,
+    pub(crate) text: Arc<[u8]>,
     usage: OnceLock<Usage>,
     keeps_to_declared_keys: OnceLock<bool>,
     /// Each loaded library with this source holds a clone.
@@ -34,7 +34,7 @@ pub struct Source {
 
 impl Source {
     /// Interns a text. It stays registered while it is referenced.
-    pub fn of(text: &[u8]) -> Arc<Self> {
+    pub(crate) fn of(text: &[u8]) -> Arc<Self> {
         let id: SourceId = Sha256::digest(text).into();
         let mut sources = SOURCES.write();
         let known = sources.entry(id).or_default();
@@ -52,17 +52,17 @@ impl Source {
     }
 
     /// Looks up a source by digest. Returns `None` if it is no longer referenced.
-    pub fn find(id: &SourceId) -> Option<Arc<Self>> {
+    pub(crate) fn find(id: &SourceId) -> Option<Arc<Self>> {
         SOURCES.read().get(id)?.upgrade()
     }
 
-    pub fn usage(&self) -> &Usage {
+    pub(crate) fn usage(&self) -> &Usage {
         self.usage.get_or_init(|| Usage::of(&self.text))
     }
 
     /// Returns whether the first line declares a function library. A shard's replicated state depends on the result, so
     /// all builds must agree on it.
-    pub fn is_library(&self) -> bool {
+    pub(crate) fn is_library(&self) -> bool {
         name_of_library(&self.text).is_ok()
     }
 
@@ -78,7 +78,7 @@ impl Source {
     }
 
     /// Returns the memory used, including an allowance for table entries.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 512;
         self.text.len() + OVERHEAD_BYTES
     }

@@ -23,7 +23,7 @@ const CALL_TOKENS_MAX: usize = 128;
 const NESTING_MAX: usize = 3;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// The INFO sections that the script names.
     sections: BTreeSet<Vec<u8>>,
     /// The script stores the string `info`, which may then become a command name through a variable.
@@ -36,10 +36,10 @@ pub struct Usage {
     /// The script has such a command's name in a place from which it may reach a call through a variable.
     stores_builder: bool,
     /// The script names a command such as SETBIT, which can make a string long with few arguments.
-    pub extends_strings: bool,
+    pub(crate) extends_strings: bool,
     /// The script calls commands whose names are not literals.
     has_variable_commands: bool,
-    pub may_publish: bool,
+    pub(crate) may_publish: bool,
     names_publish: bool,
     /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
@@ -49,7 +49,7 @@ pub struct Usage {
     drops_variable_replies: bool,
     channels: Templates,
     /// The script names a command that operates on all keys, other than SWAPDB, KEYRANGE and KEYCOUNT.
-    pub names_all_keys: bool,
+    pub(crate) names_all_keys: bool,
 }
 
 impl Usage {
@@ -128,18 +128,18 @@ impl Usage {
     }
 
     /// Returns whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
-    pub fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
+    pub(crate) fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
         let names = |value: &&[u8]| ends_of_publish(value).any(|end| !value.get(end).is_some_and(is_in_name));
         self.counts_receivers || (self.uses_variable_replies && values.iter().any(names))
     }
 
     /// Returns whether the script may use the reply of a PUBLISH whose name it computes, or reads from a key.
-    pub fn may_count_unseen(&self) -> bool {
+    pub(crate) fn may_count_unseen(&self) -> bool {
         self.uses_variable_replies
     }
 
     /// Returns whether the script uses the reply of every PUBLISH that it may send.
-    pub fn uses_every_count(&self) -> bool {
+    pub(crate) fn uses_every_count(&self) -> bool {
         !self.drops_variable_replies && !self.names_publish
     }
 
@@ -149,19 +149,19 @@ impl Usage {
     }
 
     /// Returns whether the script, or with variable commands one of `values`, names PUBLISH or SPUBLISH.
-    pub fn is_told_to_publish(&self, values: &[&[u8]]) -> bool {
+    pub(crate) fn is_told_to_publish(&self, values: &[&[u8]]) -> bool {
         self.names_publish
             || (self.has_variable_commands && values.iter().any(|value| ends_of_publish(value).next().is_some()))
     }
 
     /// Returns the channels on which a call with these keys and arguments may publish, unless they are unpredictable or
     /// exceed `limits`, which are their number and their total length.
-    pub fn channels(&self, values: &[&[u8]], limits: (usize, usize)) -> Option<Vec<Vec<u8>>> {
+    pub(crate) fn channels(&self, values: &[&[u8]], limits: (usize, usize)) -> Option<Vec<Vec<u8>>> {
         self.channels.fill(values, limits)
     }
 
     /// Returns the INFO sections that a call with these keys and arguments may request.
-    pub fn info_sections(&self, values: &[&[u8]]) -> Vec<&[u8]> {
+    pub(crate) fn info_sections(&self, values: &[&[u8]]) -> Vec<&[u8]> {
         if self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Info))) {
             vec![EVERYTHING]
         } else {
@@ -169,17 +169,17 @@ impl Usage {
         }
     }
 
-    pub fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
+    pub(crate) fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
         self.names_pubsub
             || self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Pubsub)))
     }
 
     /// Returns whether a call with these keys and arguments may read a search index.
-    pub fn may_search(&self, values: &[&[u8]]) -> bool {
+    pub(crate) fn may_search(&self, values: &[&[u8]]) -> bool {
         self.names_search || self.is_passed(values, CommandSpec::reads_indexes)
     }
 
-    pub fn may_flush(&self, values: &[&[u8]]) -> bool {
+    pub(crate) fn may_flush(&self, values: &[&[u8]]) -> bool {
         self.names_flush || self.is_passed(values, CommandSpec::is_flush)
     }
 

@@ -20,7 +20,7 @@ pub struct KnownKeyspaces {
 }
 
 impl KnownKeyspaces {
-    pub fn new(configured: &Arc<KeyspaceRules>) -> Self {
+    pub(crate) fn new(configured: &Arc<KeyspaceRules>) -> Self {
         let lists = KeyspaceLists::new(vec![Arc::clone(configured)]);
         Self { several_engines: AtomicBool::new(!lists.single_engine()), lists: RwLock::new(Arc::new(lists)) }
     }
@@ -28,7 +28,7 @@ impl KnownKeyspaces {
 
 impl Server {
     /// Collects the lists of rules that may be in effect: the configured one, those of local shards, and `others`.
-    pub fn know_keyspaces(&self, others: &[Arc<KeyspaceRules>]) {
+    pub(crate) fn know_keyspaces(&self, others: &[Arc<KeyspaceRules>]) {
         let mut known = vec![Arc::clone(&self.rules)];
         let of_shards: Vec<_> = self.router().shards().map(|shard| shard.keyspaces.lists()).collect();
         for rules in of_shards.iter().flat_map(|lists| lists.iter()).chain(others) {
@@ -55,7 +55,7 @@ impl Server {
     }
 
     /// On a standalone server, drops the old list of rules once all keys have moved to their new engines.
-    pub fn forget_keyspaces(&self) {
+    pub(crate) fn forget_keyspaces(&self) {
         if self.cluster.is_none() && self.keyspaces.lists.read().iter().count() > 1 {
             self.know_keyspaces(&[]);
         }

@@ -34,8 +34,8 @@
 //! - **No blocking lock is held across an await.**
 //! - **Only `shard/read/together.rs` holds the locks of several stores at once.**
 
-pub mod access;
-pub mod commands;
+pub(crate) mod access;
+pub(crate) mod commands;
 pub mod connection;
 mod console;
 mod conversion;
@@ -43,19 +43,19 @@ mod cross_shard;
 pub mod dispatch;
 mod eviction;
 mod import;
-pub mod keyspaces;
+pub(crate) mod keyspaces;
 mod legacy;
-pub mod monitoring;
-pub mod network;
+pub(crate) mod monitoring;
+pub(crate) mod network;
 pub mod persistence;
 pub mod process;
-pub mod replies;
+pub(crate) mod replies;
 pub mod restore;
 mod routing;
 mod scripts;
 mod search;
 pub mod state;
-pub mod version;
+pub(crate) mod version;
 
 pub use process::threads::serve;
 pub use state::Server;

@@ -48,7 +48,7 @@ pub(super) struct Known {
 }
 
 #[derive(Default)]
-pub struct Scripts {
+pub(crate) struct Scripts {
     known: RwLock<Known>,
     /// The metadata of a standalone server.
     alone: OnceLock<Arc<Metadata>>,

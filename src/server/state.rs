@@ -42,48 +42,48 @@ use crate::types::ReadPolicy;
 #[derive(Default)]
 pub struct HotLimits {
     /// `proto-max-bulk-len`
-    pub bulk_max_bytes: AtomicI64,
+    pub(crate) bulk_max_bytes: AtomicI64,
     /// `client-query-buffer-limit`
-    pub query_bytes: AtomicUsize,
+    pub(crate) query_bytes: AtomicUsize,
     /// `client-output-buffer-limit normal`
-    pub normal_output: OutputLimit,
+    pub(crate) normal_output: OutputLimit,
     /// `client-output-buffer-limit pubsub`
-    pub pubsub_output: OutputLimit,
+    pub(crate) pubsub_output: OutputLimit,
     /// Maximum size of the replies that are buffered before any is sent: the hard output limit of normal clients (at
     /// least `OUTPUT_CHUNK_BYTES`) or, if there is none, half of the memory available to the process.
-    pub replies_max_bytes: AtomicUsize,
+    pub(crate) replies_max_bytes: AtomicUsize,
     /// `maxmemory`; 0 means no limit.
-    pub memory_max_bytes: AtomicU64,
+    pub(crate) memory_max_bytes: AtomicU64,
     /// `maxclients`
-    pub clients_max: AtomicUsize,
+    pub(crate) clients_max: AtomicUsize,
     /// `timeout`; 0 means no timeout.
-    pub idle_ms: AtomicI64,
+    pub(crate) idle_ms: AtomicI64,
     /// The default user has a password or is disabled.
-    pub password_required: AtomicBool,
+    pub(crate) password_required: AtomicBool,
     /// `cluster-routing redirect`: commands for keys that another node leads are redirected instead of forwarded.
-    pub redirects: AtomicBool,
+    pub(crate) redirects: AtomicBool,
     /// `read-policy`, as the number of its `ReadPolicy`.
-    pub read_policy: AtomicU8,
+    pub(crate) read_policy: AtomicU8,
     /// `min-replicas-to-write` is not met.
     pub(super) lacks_replicas: AtomicBool,
 }
 
 impl HotLimits {
     /// Returns the output limit for the client's class.
-    pub fn output_of(&self, client: &Client) -> &OutputLimit {
+    pub(crate) fn output_of(&self, client: &Client) -> &OutputLimit {
         if client.inbox.is_subscribed() { &self.pubsub_output } else { &self.normal_output }
     }
 }
 
 /// The output buffer limits of a client class.
 #[derive(Default)]
-pub struct OutputLimit {
+pub(crate) struct OutputLimit {
     /// 0 means no limit.
-    pub hard_bytes: AtomicUsize,
+    pub(crate) hard_bytes: AtomicUsize,
     /// 0 means no limit.
-    pub soft_bytes: AtomicUsize,
+    pub(crate) soft_bytes: AtomicUsize,
     /// How long the soft limit may be exceeded.
-    pub soft_ms: AtomicI64,
+    pub(crate) soft_ms: AtomicI64,
 }
 
 pub(super) const NO_REPLICAS: CommandError = CommandError::Static("NOREPLICAS Not enough good replicas to write.");
@@ -94,13 +94,13 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shards and the state that they share.
 pub struct Data {
-    pub router: Router,
+    pub(crate) router: Router,
     /// The keyspace rules in this node's configuration.
-    pub rules: Arc<KeyspaceRules>,
-    pub counters: Arc<Counters>,
-    pub pubsub: Arc<PubSub>,
+    pub(crate) rules: Arc<KeyspaceRules>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) pubsub: Arc<PubSub>,
     /// `None` on a standalone server.
-    pub cluster: Option<Arc<ClusterNode>>,
+    pub(crate) cluster: Option<Arc<ClusterNode>>,
 }
 
 pub struct Server {
@@ -115,14 +115,14 @@ pub struct Server {
     pub cluster: OptionalNode,
     pub log: Arc<SharedLog>,
     /// Holds the lock on the data directory.
-    pub data_dir: DataDir,
+    pub(crate) data_dir: DataDir,
     pub acl: UserRegistry,
-    pub scripts: super::scripts::Scripts,
+    pub(crate) scripts: super::scripts::Scripts,
     pub(super) search: super::search::Search,
     pub clients: Clients,
     pub(super) drain: super::connection::draining::Drain,
     /// The clients in MONITOR mode.
-    pub monitors: Monitors,
+    pub(crate) monitors: Monitors,
     /// The clients that receive push messages.
     pub pubsub: Arc<PubSub>,
     /// Whether any client has sent SENTINEL.
@@ -131,16 +131,16 @@ pub struct Server {
     pub(super) last_master: AtomicU64,
     pub stats: Stats,
     /// 40 random hex digits, generated at each start.
-    pub run_id: String,
+    pub(crate) run_id: String,
     /// When this struct was created, after the log and the snapshots were opened, in ms since the Unix epoch.
-    pub started_ms: i64,
+    pub(crate) started_ms: i64,
     /// Bytes in use before any data was loaded.
-    pub startup_memory: u64,
+    pub(crate) startup_memory: u64,
     /// Bytes in use, sampled ten times a second.
-    pub used_memory: AtomicU64,
+    pub(crate) used_memory: AtomicU64,
     /// The bound port: `port`, or `tls-port` if unencrypted TCP is disabled. 0 if there is no TCP listener.
     pub port: u16,
-    pub tls: Arc<Tls>,
+    pub(crate) tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
     pub(super) audit: Arc<super::access::audit::Audit>,
@@ -149,10 +149,10 @@ pub struct Server {
     /// Whether the latest restore started on this node has locked out the other clients.
     pub(super) has_closed_for_restore: AtomicBool,
     pub(super) snapshot_flags: SnapshotFlags,
-    pub saves: Saves,
+    pub(crate) saves: Saves,
     pub(super) remote_counts: RemoteCounts,
     /// Set if `backup-url` is configured.
-    pub backups: OnceLock<Arc<Backups>>,
+    pub(crate) backups: OnceLock<Arc<Backups>>,
     pub(super) import: Import,
     pub(super) pause: Pause,
     pub(super) shutdown: Shutdown,
@@ -230,7 +230,11 @@ impl Server {
 
     /// Returns the error with which a write must be rejected now, or `None` if it may proceed.
     #[inline]
-    pub fn write_refusal(&self, write @ (spec, _, args): Write<'_>, target: Option<&Target>) -> Option<CommandError> {
+    pub(crate) fn write_refusal(
+        &self,
+        write @ (spec, _, args): Write<'_>,
+        target: Option<&Target>,
+    ) -> Option<CommandError> {
         if self.counters.import.is_held() && spec.is_write() {
             return Some(CommandError::Static(crate::stats::import_hold::IMPORTING));
         }
@@ -254,7 +258,7 @@ impl Server {
     }
 
     /// Like `write_refusal`, for a write whose keys are not known.
-    pub fn refusal_without_keys(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
+    pub(crate) fn refusal_without_keys(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
         self.write_refusal(
             (&CommandSpec { keys: &[], databases: Databases::Selected, ..*spec }, Db(0), &[spec.name.as_bytes()]),
             target,
@@ -272,7 +276,7 @@ impl Server {
     }
 
     /// Samples the memory usage and compares it with `maxmemory`.
-    pub fn sample_memory(&self) {
+    pub(crate) fn sample_memory(&self) {
         let usage @ memory::AllocatorUsage { allocated: used, retained, .. } = memory::allocator();
         self.compactor.note_sample(&usage);
         crate::stats::address_space::sample(retained);
@@ -288,12 +292,12 @@ impl Server {
 
     /// Returns whether the current pause blocks this command.
     #[inline]
-    pub fn pause_concerns(&self, spec: &CommandSpec) -> bool {
+    pub(crate) fn pause_concerns(&self, spec: &CommandSpec) -> bool {
         self.pause.concerns(spec, || self.replicas())
     }
 
     /// Waits until the pause may have ended. The caller must check again.
-    pub async fn wait_unpaused(&self) {
+    pub(crate) async fn wait_unpaused(&self) {
         if self.acl.is_awaited() || self.counters.scripts.any_long() {
             return tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
         }
@@ -302,19 +306,19 @@ impl Server {
 
     /// Returns whether a client may run commands: it has authenticated, or no password is required.
     #[inline]
-    pub fn admits(&self, client: &Client) -> bool {
+    pub(crate) fn admits(&self, client: &Client) -> bool {
         client.authenticated.load(Ordering::Relaxed) || !self.limits.password_required.load(Ordering::Relaxed)
     }
 
     /// Rate-limits log messages about unauthenticated clients to one a minute. Returns `None` to suppress the message,
     /// otherwise the number of messages suppressed since the last one. A client that may run commands gets `Some(0)`.
-    pub fn may_say(&self, client: &Client) -> Option<u64> {
+    pub(crate) fn may_say(&self, client: &Client) -> Option<u64> {
         if self.admits(client) { Some(0) } else { self.stats.strangers.say(clock::now().0) }
     }
 
     /// Wakes the clients that appear to be idle for longer than `timeout`, or above their soft output limit. Each
     /// connection then checks the limits itself. A client that is blocked, paused or `is_listening` is not idle.
-    pub fn wake_silent_clients(&self) {
+    pub(crate) fn wake_silent_clients(&self) {
         let idle_ms = self.limits.idle_ms.load(Ordering::Relaxed);
         let soft_bytes = self.limits.normal_output.soft_bytes.load(Ordering::Relaxed);
         if idle_ms == 0 && soft_bytes == 0 && !self.pubsub.has_subscribers() {
@@ -333,7 +337,7 @@ impl Server {
     }
 
     /// Zeroes the counters (`CONFIG RESETSTAT`).
-    pub fn reset_stats(&self) {
+    pub(crate) fn reset_stats(&self) {
         self.stats.reset();
         self.counters.reset();
         self.compactor.reset_stats();

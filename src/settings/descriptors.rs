@@ -32,17 +32,17 @@ const CLUSTER_SHARDS: u64 = 16;
 const UNLIMITED: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Descriptors {
-    pub limit: u64,
+pub(crate) struct Descriptors {
+    pub(crate) limit: u64,
     /// For the files of all LSM engines together.
     lsm: u64,
-    pub handshakes: usize,
+    pub(crate) handshakes: usize,
     /// The remainder, for clients.
     clients: u64,
 }
 
 impl Descriptors {
-    pub fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(settings: &Settings) -> Self {
         Self::divide(limit(), settings)
     }
 
@@ -68,12 +68,12 @@ impl Descriptors {
     }
 
     /// Returns the open file limit for each of `engines` LSM engines.
-    pub fn lsm_files(&self, engines: usize) -> u64 {
+    pub(crate) fn lsm_files(&self, engines: usize) -> u64 {
         (self.lsm / engines.max(1) as u64).clamp(LSM_FILES_MIN, LSM_SPARE_FILES_MAX)
     }
 
     /// If there are too few descriptors for this many clients, the error is the maximum possible number.
-    pub fn allow(&self, clients: u64) -> Result<(), u64> {
+    pub(crate) fn allow(&self, clients: u64) -> Result<(), u64> {
         if clients <= self.clients { Ok(()) } else { Err(self.clients) }
     }
 }
@@ -95,7 +95,7 @@ fn raise() -> u64 {
 }
 
 /// Lowers `maxclients` to what the descriptor limit allows, with a warning, as Redis does.
-pub fn hold_maxclients(settings: &Settings) {
+pub(crate) fn hold_maxclients(settings: &Settings) {
     let descriptors = Descriptors::of(settings);
     let asked = settings.unsigned(Setting::Maxclients);
     let Err(possible) = descriptors.allow(asked) else { return };

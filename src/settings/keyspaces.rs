@@ -21,7 +21,7 @@ pub(super) struct Problem {
 }
 
 impl KeyspaceRules {
-    pub fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         self.rules().iter().map(table).collect()
     }
 }

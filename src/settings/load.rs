@@ -17,15 +17,15 @@ const STANDARD_INPUT: &str = "standard input";
 
 /// A command-line flag. It means the same as a line with these words in a Redis configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flag {
+pub(crate) struct Flag {
     /// Without the dashes, in lower case.
-    pub name: String,
-    pub values: Vec<Vec<u8>>,
+    pub(crate) name: String,
+    pub(crate) values: Vec<Vec<u8>>,
 }
 
 impl Flag {
     /// Parses a flag and its values from one argument, as in `"--maxmemory 100mb"`. `line` excludes the dashes.
-    pub fn from_line(line: &[u8]) -> Option<Self> {
+    pub(crate) fn from_line(line: &[u8]) -> Option<Self> {
         let mut words = syntax::words(line).ok()?.into_iter();
         Some(Self { name: String::from_utf8_lossy(&words.next()?).to_ascii_lowercase(), values: words.collect() })
     }
@@ -35,17 +35,17 @@ impl Flag {
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// A TOML file that overrides the table's defaults. It may not define keyspaces, and is never rewritten.
-    pub defaults: Option<PathBuf>,
-    pub file: Option<PathBuf>,
+    pub(crate) defaults: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
     /// Whether `file` was given as a positional argument, as for redis-server, instead of with `--config`.
-    pub is_positional: bool,
+    pub(crate) is_positional: bool,
     /// Whether more configuration is read from stdin.
-    pub reads_standard_input: bool,
-    pub flags: Vec<Flag>,
+    pub(crate) reads_standard_input: bool,
+    pub(crate) flags: Vec<Flag>,
     /// The password from the environment, which applies if no setting gives one.
-    pub password: Option<String>,
+    pub(crate) password: Option<String>,
     /// The memory limit of the process's container, if it has one.
-    pub memory_limit_bytes: Option<u64>,
+    pub(crate) memory_limit_bytes: Option<u64>,
 }
 
 enum Text<'t> {

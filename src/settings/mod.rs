@@ -24,14 +24,14 @@
 
 mod bytes;
 mod container;
-pub mod descriptors;
+pub(crate) mod descriptors;
 mod error;
 mod ignored;
 mod keyspaces;
 mod load;
 mod loader;
 mod page;
-pub mod peers;
+pub(crate) mod peers;
 mod redis;
 mod removed;
 mod rewrite;
@@ -44,12 +44,13 @@ mod table;
 mod toml;
 
 pub use error::{LoadError, Place, RewriteError, SettingError};
-pub use load::{Flag, Sources};
+pub(crate) use load::{Flag, Sources};
 pub use page::settings_page;
-pub use redis::{Rename, syntax as redis_syntax};
-pub use removed::is_removed;
-pub use rewrite::{inherit_permissions, replace_file, replace_private_file};
-pub use spec::{Canonical, Group, Kind, SettingSpec, When};
-pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret, minute_of_day};
+pub(crate) use redis::Rename;
+pub(crate) use removed::is_removed;
+pub(crate) use rewrite::{inherit_permissions, replace_file, replace_private_file};
+pub(crate) use spec::SettingSpec;
+pub use spec::{Group, Kind, When};
+pub(crate) use special::{SavePoint, cluster_secret, minute_of_day};
 pub use store::{Origin, Settings};
 pub use table::{SETTINGS, Setting};

@@ -7,7 +7,7 @@ const PEERS_MAX: usize = 1024;
 const HOST_MAX_BYTES: usize = 255;
 
 /// Splits `HOST`, `HOST:PORT`, `IPV6` or `[IPV6]:PORT` into host and port.
-pub fn split(entry: &str) -> Option<(&str, Option<u16>)> {
+pub(crate) fn split(entry: &str) -> Option<(&str, Option<u16>)> {
     let is_ipv6 = |host: &&str| host.parse::<Ipv6Addr>().is_ok();
     if is_ipv6(&entry) {
         return Some((entry, None));

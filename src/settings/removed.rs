@@ -21,6 +21,6 @@ pub(super) fn remedy(setting: Setting, value: &str) -> Option<&'static str> {
     }
 }
 
-pub fn is_removed(name: &str, value: &str) -> bool {
+pub(crate) fn is_removed(name: &str, value: &str) -> bool {
     Setting::named(name).is_some_and(|setting| remedy(setting, value).is_some())
 }

@@ -107,13 +107,13 @@ fn toml_value(kind: Kind, value: &Value) -> TomlValue {
 
 /// Replaces a file atomically and durably: writes a temporary file next to it, syncs that, and renames it. The new file
 /// inherits the old one's permissions. If there was none, only its owner may read it.
-pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace(path, content, false)
 }
 
 /// Like [`replace_file`], for content with secrets. If all users could read the old file, only its owner may read the
 /// new one. Access for only a group is deliberate, and stays.
-pub fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace(path, content, true)
 }
 
@@ -135,7 +135,7 @@ fn replace(path: &Path, content: &[u8], is_private: bool) -> io::Result<()> {
 }
 
 /// Gives a new file the owner, group and mode of the file that it replaces, if any. Fails only on the mode.
-pub fn inherit_permissions(new: &File, old: &Path) -> io::Result<()> {
+pub(crate) fn inherit_permissions(new: &File, old: &Path) -> io::Result<()> {
     inherit(new, old, false)
 }
 

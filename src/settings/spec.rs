@@ -31,7 +31,7 @@ pub enum Group {
 }
 
 impl Group {
-    pub fn heading(self) -> &'static str {
+    pub(crate) fn heading(self) -> &'static str {
         match self {
             Self::Network => "Network",
             Self::Tls => "TLS",
@@ -54,7 +54,7 @@ impl Group {
 ///
 /// `current` is the current canonical text, for settings that are changed in parts. `asked` is the requested value. The
 /// error is the reason, in Redis's wording where Redis has one.
-pub type Canonical = fn(current: &str, asked: &str) -> Result<String, String>;
+pub(crate) type Canonical = fn(current: &str, asked: &str) -> Result<String, String>;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
@@ -98,23 +98,23 @@ pub struct SettingSpec {
     /// The same as in Redis, if Redis has the setting.
     pub name: &'static str,
     /// Other names of the setting, such as older ones or Valkey's.
-    pub aliases: &'static [&'static str],
-    pub group: Group,
+    pub(crate) aliases: &'static [&'static str],
+    pub(crate) group: Group,
     pub kind: Kind,
     pub default: &'static str,
     /// The help text. `-h` shows only its first sentence.
     pub doc: &'static str,
     pub when: When,
     /// The setting has no effect. It is stored and reported so that tools and scripts written for Redis work.
-    pub compat: bool,
+    pub(crate) compat: bool,
     /// The setting is not listed, and `CONFIG GET` finds it only by its exact name.
-    pub hidden: bool,
+    pub(crate) hidden: bool,
     /// The value is a secret, and is kept out of logs and errors.
-    pub sensitive: bool,
+    pub(crate) sensitive: bool,
     /// `CONFIG SET` changes it only if `enable-protected-configs` allows that.
     pub protected: bool,
     /// In a cluster, `CONFIG SET` on one node changes it on all nodes, including those that are down.
-    pub cluster_wide: bool,
+    pub(crate) cluster_wide: bool,
 }
 
 /// The flags of a row that control how the setting may be changed and shown.
@@ -240,7 +240,7 @@ impl SettingSpec {
     }
 
     /// Returns the placeholder for the value in help texts.
-    pub fn value_name(&self) -> &'static str {
+    pub(crate) fn value_name(&self) -> &'static str {
         match self.kind {
             Kind::Bool => "YES|NO",
             Kind::Int { .. } => "NUMBER",

@@ -10,11 +10,11 @@ use super::spec::parse_integer;
 const BIND_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BindAddress {
+pub(crate) struct BindAddress {
     /// An IP address or a host name. `*` is translated to `0.0.0.0`, and `::*` to `::`.
-    pub host: String,
+    pub(crate) host: String,
     /// Written with a leading `-`: it is not an error if the machine does not have this address.
-    pub optional: bool,
+    pub(crate) optional: bool,
 }
 
 pub(super) fn bind(_current: &str, asked: &str) -> Result<String, String> {
@@ -78,7 +78,7 @@ pub(super) fn time_of_day(_current: &str, asked: &str) -> Result<String, String>
 }
 
 /// Parses `HH:MM` as minutes since midnight.
-pub fn minute_of_day(text: &str) -> Option<u16> {
+pub(crate) fn minute_of_day(text: &str) -> Option<u16> {
     let (hour, minute) = text.split_once(':').filter(|(_, minute)| minute.len() == 2)?;
     let number =
         |digits: &str, limit: u16| digits.parse::<u16>().ok().filter(|it| *it < limit && !digits.starts_with('+'));
@@ -86,7 +86,7 @@ pub fn minute_of_day(text: &str) -> Option<u16> {
 }
 
 /// Validates up to two cluster secrets, separated by white space. The error never quotes a secret.
-pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
+pub(crate) fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<&str> = asked.split_whitespace().collect();
     if words.len() > 2 {
         return Err("too many secrets".to_owned());
@@ -100,8 +100,8 @@ pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
 /// A rule of the `save` setting: save once more than `seconds` have passed and at least `changes` were made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
-    pub seconds: u64,
-    pub changes: u64,
+    pub(crate) seconds: u64,
+    pub(crate) changes: u64,
 }
 
 pub(super) fn save(_current: &str, asked: &str) -> Result<String, String> {
@@ -125,13 +125,13 @@ pub struct OutputBufferLimit {
     /// Disconnect immediately above this size. With 0, built-in limits such as `FEED_MAX_BYTES` still apply.
     pub hard_bytes: u64,
     /// Disconnect after [`soft_seconds`](Self::soft_seconds) above this size; 0 means no limit. Unused for replicas.
-    pub soft_bytes: u64,
-    pub soft_seconds: u64,
+    pub(crate) soft_bytes: u64,
+    pub(crate) soft_seconds: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimits {
-    pub normal: OutputBufferLimit,
+    pub(crate) normal: OutputBufferLimit,
     pub replica: OutputBufferLimit,
     /// Clients with at least one subscription.
     pub pubsub: OutputBufferLimit,

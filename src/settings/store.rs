@@ -132,7 +132,7 @@ impl Settings {
     }
 
     /// Returns the value that `requirepass` or `users` would have after CONFIG REWRITE and a restart.
-    pub fn string_after_restart(&self, setting: Setting) -> Arc<str> {
+    pub(crate) fn string_after_restart(&self, setting: Setting) -> Arc<str> {
         let external = self.external.iter().find(|(known, _)| *known == setting);
         external.map_or_else(|| self.string(setting), |(_, value)| Arc::clone(value))
     }
@@ -214,12 +214,12 @@ impl Settings {
     }
 
     /// Returns the `rename-command` lines, in order.
-    pub fn renames(&self) -> &[Rename] {
+    pub(crate) fn renames(&self) -> &[Rename] {
         &self.renames
     }
 
     /// Returns the location of the `user` directive, if any, that became line `line` (one-based) of `users`.
-    pub fn user_place(&self, line: usize) -> Option<&Place> {
+    pub(crate) fn user_place(&self, line: usize) -> Option<&Place> {
         self.user_places.get(&line)
     }
 
@@ -240,7 +240,7 @@ impl Settings {
     }
 
     /// Returns whether a file or a flag sets the setting explicitly.
-    pub fn is_configured(&self, setting: Setting) -> bool {
+    pub(crate) fn is_configured(&self, setting: Setting) -> bool {
         self.configured.contains(&setting)
     }
 
@@ -268,7 +268,7 @@ impl Settings {
 
 impl Settings {
     /// Returns the addresses of `bind`. An empty list means all addresses, or none with Redis's configuration format.
-    pub fn bind_addresses(&self) -> Vec<BindAddress> {
+    pub(crate) fn bind_addresses(&self) -> Vec<BindAddress> {
         special::parse_bind(&self.string(Setting::Bind))
     }
 
@@ -282,12 +282,12 @@ impl Settings {
         u32::from_str_radix(&self.string(Setting::Unixsocketperm), 8).ok().filter(|mode| *mode != 0)
     }
 
-    pub fn eviction_policy(&self) -> Policy {
+    pub(crate) fn eviction_policy(&self) -> Policy {
         Policy::from_name(self.word(Setting::MaxmemoryPolicy)).expect("the table has the names of policies")
     }
 
     /// Returns the settings that identify this server's data in `dir`.
-    pub fn instance(&self) -> Instance {
+    pub(crate) fn instance(&self) -> Instance {
         Instance {
             dir: self.dir(),
             rdb_name: self.get(Setting::Dbfilename),
@@ -311,7 +311,7 @@ impl Settings {
     }
 
     /// Returns the number of worker threads. `io-threads 0` gives the number of cores minus one, but at least one.
-    pub fn io_threads(&self) -> usize {
+    pub(crate) fn io_threads(&self) -> usize {
         match usize::try_from(self.int(Setting::IoThreads)) {
             // Leave one core for the log, the engines' own threads and the kernel's networking.
             Ok(0) | Err(_) => std::thread::available_parallelism().map_or(1, |cores| usize::from(cores).max(2) - 1),
@@ -320,7 +320,7 @@ impl Settings {
     }
 
     /// Returns the number of threads for the bus and the raft groups of a cluster: half the worker threads, rounded up.
-    pub fn raft_threads(&self) -> usize {
+    pub(crate) fn raft_threads(&self) -> usize {
         self.io_threads().div_ceil(2)
     }
 
@@ -441,36 +441,36 @@ impl Settings {
     }
 
     /// Updates the setting `users`, so that CONFIG REWRITE writes the current users.
-    pub fn set_users(&self, lines: String) {
+    pub(crate) fn set_users(&self, lines: String) {
         self.store_all(vec![(Setting::Users, Value::Text(lines))]);
     }
 
     /// Turns on `cluster-enabled` after a standalone server was converted to a cluster node.
-    pub fn enable_cluster(&self) {
+    pub(crate) fn enable_cluster(&self) {
         self.store_all(vec![(Setting::ClusterEnabled, Value::Number(1))]);
     }
 
-    pub fn note_one_shard(&self) {
+    pub(crate) fn note_one_shard(&self) {
         if !self.was_one_shard.swap(true, Ordering::Relaxed) {
             self.generation.fetch_add(1, Ordering::Release);
         }
     }
 
     /// Returns whether this is a standalone server with one shard, or a node of a cluster that was converted from one.
-    pub fn began_as_one_shard(&self) -> bool {
+    pub(crate) fn began_as_one_shard(&self) -> bool {
         let is_standalone = !self.bool(Setting::ClusterEnabled);
         (is_standalone && self.int(Setting::Shards) == 1) || self.was_one_shard.load(Ordering::Relaxed)
     }
 
     /// Returns the cluster-wide settings that differ from their default on this node, with their values.
-    pub fn changed_cluster_wide(&self) -> Vec<(Setting, String)> {
+    pub(crate) fn changed_cluster_wide(&self) -> Vec<(Setting, String)> {
         let changed =
             SETTINGS.iter().filter(|spec| spec.cluster_wide && self.value(spec.setting) != self.default_of(spec));
         changed.map(|spec| (spec.setting, self.get(spec.setting))).collect()
     }
 
     /// Returns the names and values of the settings that a restore compares between the backup's source and its target.
-    pub fn compared_by_restores(&self) -> Vec<(String, String)> {
+    pub(crate) fn compared_by_restores(&self) -> Vec<(String, String)> {
         use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory};
         let is_compared = |spec: &&SettingSpec| {
             (spec.cluster_wide && !spec.sensitive)
@@ -481,7 +481,7 @@ impl Settings {
     }
 
     /// Returns whether a `no`/`yes`/`local` setting, such as `enable-debug-command`, allows a client from `origin`.
-    pub fn consents(&self, setting: Setting, origin: Origin) -> bool {
+    pub(crate) fn consents(&self, setting: Setting, origin: Origin) -> bool {
         match self.word(setting) {
             "yes" => true,
             "local" => origin == Origin::Local,

@@ -28,7 +28,7 @@ impl Shard {
 
     /// Returns whether the entries that were in the log at startup have been applied. Only a leader can confirm that
     /// the last of them are committed.
-    pub fn has_replayed(&self) -> bool {
+    pub(crate) fn has_replayed(&self) -> bool {
         let log_end = self.log.view(self.id).last_index().unwrap_or_default();
         self.applied_index() >= log_end.min(self.applied.log_end_at_start)
     }

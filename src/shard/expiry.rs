@@ -23,7 +23,7 @@ impl ActiveExpiry {
         Self { sweeping: AtomicBool::new(false), is_on: AtomicBool::new(true), paused_until: AtomicI64::new(0) }
     }
 
-    pub fn set_enabled(&self, on: bool) {
+    pub(crate) fn set_enabled(&self, on: bool) {
         self.is_on.store(on, Ordering::Relaxed);
     }
 
@@ -71,7 +71,7 @@ impl Shard {
 
 /// Returns whether a read may have skipped an expired key or field. Redis would delete it, so the caller sweeps.
 #[inline]
-pub fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
+pub(crate) fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
     (read.misses.get() > 0 && names_expired_key(spec, args, read))
         || (read.hits.get() == 0 && spec.samples_keys())
         || (spec.group == Group::Hash && has_met_expired_field(spec, args, read))

@@ -66,7 +66,7 @@ impl PlantedPanic {
 impl Shard {
     /// Injects the bugs that need state in the replica. The other bugs need none: the affected code checks
     /// `counters.planted` for them. `key` is the target of an injected panic.
-    pub fn plant(&self, bug: Bug, key: Option<&[u8]>) {
+    pub(crate) fn plant(&self, bug: Bug, key: Option<&[u8]>) {
         let when = match bug {
             Bug::Panic => PanicWhen::First,
             Bug::PanicHalfWay => PanicWhen::HalfWay,

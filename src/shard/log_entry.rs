@@ -51,53 +51,54 @@ use crate::codec::{Reader, push_varint};
 use crate::level::Level;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::UnixMs;
-pub use encoder::Encoder;
-pub use labels::RequestId;
+pub(crate) use encoder::Encoder;
+pub(crate) use labels::RequestId;
 pub(super) use labels::{Label, Subject};
-pub use markers::Marker;
-pub use records::{Guard, Record, Records};
+pub(crate) use markers::Marker;
+pub(crate) use records::Record;
+pub(crate) use records::{Guard, Records};
 
-pub const DATABASES: &[u8] = b"databases";
+pub(crate) const DATABASES: &[u8] = b"databases";
 /// Name of the setting that limits the length of strings built by commands.
-pub const BULK_MAX_BYTES: &[u8] = b"proto-max-bulk-len";
+pub(crate) const BULK_MAX_BYTES: &[u8] = b"proto-max-bulk-len";
 /// Pseudo-setting: the decimal ID of the node whose state is authoritative. See `recovery/history.rs`.
-pub const ROWS_OF: &[u8] = b"rows-of";
+pub(crate) const ROWS_OF: &[u8] = b"rows-of";
 /// Pseudo-setting: a panic that a test has injected, as an encoded `PlantedPanic`.
-pub const PLANTED_PANIC: &[u8] = b"planted-panic";
+pub(crate) const PLANTED_PANIC: &[u8] = b"planted-panic";
 /// Pseudo-setting: the source of a script that this entry or a later one runs. See `scripts/script_texts.rs`.
-pub const SCRIPT_TEXT: &[u8] = b"script";
+pub(crate) const SCRIPT_TEXT: &[u8] = b"script";
 /// Pseudo-setting since level 5: the keyspaces to which the entry's scripts may not add data. See
 /// [`FullKeyspaces`](crate::command::FullKeyspaces).
-pub const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
+pub(crate) const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
 /// Pseudo-setting since level 5: the blocked clients that the entry may serve. See [`encode_waiters`].
-pub const WAITERS: &[u8] = b"waiters";
+pub(crate) const WAITERS: &[u8] = b"waiters";
 /// Pseudo-setting since level 5: the requests that may be undone. See [`Marker`].
-pub const UNDOABLE: &[u8] = b"undoable";
+pub(crate) const UNDOABLE: &[u8] = b"undoable";
 /// Pseudo-setting since level 7: the IDs of the requests. See `log_entry/labels.rs`.
-pub const LABELS: &[u8] = b"ids";
+pub(crate) const LABELS: &[u8] = b"ids";
 /// Pseudo-setting since level 9: the decimal [`ClockStep`](crate::types::ClockStep) that converts the absolute times of
 /// the entry's commands.
-pub const CLOCK_STEP: &[u8] = b"clock-step";
+pub(crate) const CLOCK_STEP: &[u8] = b"clock-step";
 const ENTRY: &str = "log entry";
-pub const HEADER_BYTES: usize = 33;
+pub(crate) const HEADER_BYTES: usize = 33;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     /// The feature level at which the entry's commands are executed.
-    pub level: Level,
+    pub(crate) level: Level,
     /// The time at which the entry's commands execute. A transaction across shards commits at its own time instead.
-    pub now: UnixMs,
+    pub(crate) now: UnixMs,
     /// The random seed. Since level 6, its low 16 bits are also the initial microseconds for TIME in scripts.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Identifies the proposing process: a random number chosen when it opened the shard.
-    pub origin: u64,
+    pub(crate) origin: u64,
     /// Sequence number among the proposals of that process.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
 }
 
 impl Header {
     /// Overwrites the first [`HEADER_BYTES`] of an entry.
-    pub fn write(&self, entry: &mut [u8]) {
+    pub(crate) fn write(&self, entry: &mut [u8]) {
         entry[0] = self.level.0;
         entry[1..9].copy_from_slice(&self.now.0.to_le_bytes());
         entry[9..17].copy_from_slice(&self.seed.to_le_bytes());
@@ -106,7 +107,7 @@ impl Header {
     }
 
     /// Returns the header and the records. Fails if the header is truncated or its level is not supported.
-    pub fn read(entry: &[u8]) -> StorageResult<(Self, Records<'_>)> {
+    pub(crate) fn read(entry: &[u8]) -> StorageResult<(Self, Records<'_>)> {
         let mut reader = Reader::new(entry, ENTRY);
         let level = Level(reader.u8()?).known().map_err(|error| too_new(format!("it {error}")))?;
         let (now, seed) = (UnixMs(reader.i64()?), reader.u64()?);
@@ -135,29 +136,29 @@ const LOCK_NAMES: u8 = 3;
 const SYNC_MARK: u8 = 0x80;
 
 /// Marks an entry for fsync. The header must already be written.
-pub fn mark_for_sync(entry: &mut [u8]) {
+pub(crate) fn mark_for_sync(entry: &mut [u8]) {
     entry[HEADER_BYTES - 1] |= SYNC_MARK;
 }
 
 #[inline]
-pub fn must_sync(entry: &[u8]) -> bool {
+pub(crate) fn must_sync(entry: &[u8]) -> bool {
     entry.get(HEADER_BYTES - 1).is_some_and(|byte| byte & SYNC_MARK != 0)
 }
 
-pub fn fence_of(entry: &[u8]) -> Option<u64> {
+pub(crate) fn fence_of(entry: &[u8]) -> Option<u64> {
     let (&tag, rest) = entry.get(HEADER_BYTES..)?.split_first()?;
     let term = rest.first_chunk::<8>().filter(|_| tag == FENCE)?;
     Some(u64::from_le_bytes(*term))
 }
 
-pub fn set_fence(entry: &mut [u8], term: u64) {
+pub(crate) fn set_fence(entry: &mut [u8], term: u64) {
     if fence_of(entry).is_some() {
         entry[HEADER_BYTES + 1..][..8].copy_from_slice(&term.to_le_bytes());
     }
 }
 
 /// Inserts one setting record for each value, after the entry's header and fence.
-pub fn insert_settings<'t>(entry: &mut Vec<u8>, name: &[u8], values: impl Iterator<Item = &'t [u8]>) {
+pub(crate) fn insert_settings<'t>(entry: &mut Vec<u8>, name: &[u8], values: impl Iterator<Item = &'t [u8]>) {
     let (start, end) = (HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)), entry.len());
     let mut settings = Vec::with_capacity(64);
     values.for_each(|value| Encoder(&mut settings).setting(name, value));
@@ -173,7 +174,7 @@ pub fn insert_settings<'t>(entry: &mut Vec<u8>, name: &[u8], values: impl Iterat
 /// ```text
 /// waiters = count varint | count × point varint | command record*
 /// ```
-pub fn encode_waiters(points: &[u64], commands: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_waiters(points: &[u64], commands: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(2 * points.len() + commands.len() + 1);
     push_varint(&mut value, points.len() as u64);
     points.iter().for_each(|&point| push_varint(&mut value, point));
@@ -182,13 +183,13 @@ pub fn encode_waiters(points: &[u64], commands: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes the output of [`encode_waiters`].
-pub fn decode_waiters(value: &[u8]) -> StorageResult<(Vec<u64>, Records<'_>)> {
+pub(crate) fn decode_waiters(value: &[u8]) -> StorageResult<(Vec<u64>, Records<'_>)> {
     let mut reader = Reader::new(value, ENTRY);
     let points = (0..reader.varint()?).map(|_| reader.varint()).collect::<Result<_, _>>()?;
     Ok((points, Records::over(reader.take_rest())))
 }
 
-pub fn settings_of(entry: &[u8], mut visit: impl FnMut(&[u8], &[u8])) -> StorageResult<()> {
+pub(crate) fn settings_of(entry: &[u8], mut visit: impl FnMut(&[u8], &[u8])) -> StorageResult<()> {
     let mut rest = entry.get(HEADER_BYTES..).unwrap_or_default();
     while let Some((&tag, behind)) = rest.split_first() {
         let mut reader = Reader::new(behind, ENTRY);

@@ -69,19 +69,19 @@ mod events;
 mod expiry;
 mod fault_injection;
 mod lifecycle;
-pub mod locks;
-pub mod log_entry;
+pub(crate) mod locks;
+pub(crate) mod log_entry;
 mod moving;
-pub mod offline;
-pub mod outcomes;
+pub(crate) mod offline;
+pub(crate) mod outcomes;
 mod queue;
 mod read;
 mod recovery;
-pub mod resolution;
+pub(crate) mod resolution;
 mod scratch;
 mod scripts;
 pub(crate) mod search;
-pub mod slots;
+pub(crate) mod slots;
 mod snapshot;
 mod space;
 #[cfg(test)]
@@ -94,50 +94,46 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
-pub use apply::guard::{Moved, NOT_OWNED, Needs, SentTo, owns_keys, serves_keys};
-pub use events::Events;
-pub use events::blocked_clients::claims::{IdleClaim, PATIENCE, QueuePosition, arrival_order};
-pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
-pub use events::blocked_clients::yielding::{adds_elements, pushed_keys, sees_elements};
-pub use events::blocked_clients::{Blocked, BlockedClients, CallOff, Unserved};
-pub use events::feed::{Change, Feed};
+pub(crate) use apply::guard::{Moved, NOT_OWNED, Needs, SentTo, owns_keys, serves_keys};
+pub(crate) use events::blocked_clients::Unserved;
+pub(crate) use events::blocked_clients::claims::{PATIENCE, QueuePosition, arrival_order};
+pub(crate) use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
+pub(crate) use events::blocked_clients::yielding::pushed_keys;
+pub use events::blocked_clients::yielding::{adds_elements, sees_elements};
+pub use events::blocked_clients::{Blocked, CallOff};
+pub(crate) use events::feed::{Change, Feed};
 pub(crate) use events::key_events::{ChangedKeys, changed_keys, used_keys};
-pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
-pub use expiry::{ActiveExpiry, may_have_met_expired};
-pub use moving::{Keyspaces, Progress};
+pub(crate) use events::watch::{REMOTE_WATCH_LASTS, WatchId};
+pub(crate) use expiry::may_have_met_expired;
 pub(crate) use queue::command_batch::Step;
-pub use queue::command_batch::{CommandBatch, Request, Submission, is_heavy};
+pub use queue::command_batch::{CommandBatch, Request};
+pub(crate) use queue::command_batch::{Submission, is_heavy};
 pub(crate) use queue::encoding;
 pub use queue::mailbox::Mailbox;
-pub use queue::replies::Replies;
+pub(crate) use queue::replies::Replies;
 pub(crate) use queue::requester::{CLIENT_LEFT, Requester};
-pub use read::Reads;
 pub(crate) use read::cold::serve_unless_cold;
-pub use read::replica::{EngineReport, ExecuteOptions, Executed};
+pub use read::replica::{ExecuteOptions, Executed};
 pub use read::serve::Read;
-pub use read::together::Together;
+pub(crate) use read::together::Together;
 pub(crate) use read::wait_done_or_give_up;
-pub use recovery::Recovery;
-pub use recovery::departure::Departure;
 pub(crate) use recovery::integrity::check_only_copy_is_lost;
-pub use recovery::remedy::{Remedy, ShardError};
-pub use recovery::scrub::DigestState;
-pub use scratch::Scratch;
-pub use scripts::Scripts;
-pub use slots::{Claim, Holdings};
-pub use snapshot::SnapshotSchedule;
-pub use snapshot::frozen::Frozen;
-pub use snapshot::image::{ShardImage, VisitValue};
-pub use space::Space;
-pub use space::admission::{Admission, Write};
-pub use space::compaction::compact_memory;
-pub use space::eviction::{Candidate, Inquiry, Offer};
+pub(crate) use recovery::remedy::{Remedy, ShardError};
+pub(crate) use recovery::scrub::DigestState;
+pub(crate) use scratch::Scratch;
+pub(crate) use slots::Claim;
+pub(crate) use snapshot::frozen::Frozen;
+pub(crate) use snapshot::image::ShardImage;
+pub(crate) use space::Space;
+pub(crate) use space::admission::Admission;
+pub use space::admission::Write;
+pub(crate) use space::compaction::compact_memory;
+pub(crate) use space::eviction::{Candidate, Inquiry, Offer};
 pub(crate) use space::forecast::needs_memory_check;
 pub(crate) use space::free_memory::MEMORY_BYTES;
 pub(crate) use space::full_disk::{begin_reclaiming, disk_demand, reclaim_deleted};
-pub use time::Time;
-pub use write::cross_engine::spans_engines;
-pub use write::proposer::DISK_FULL;
+pub(crate) use write::cross_engine::spans_engines;
+pub(crate) use write::proposer::DISK_FULL;
 pub use write::transactions::Watched;
 
 use crate::command::{CommandOutcome, Shared};
@@ -189,7 +185,7 @@ pub struct Shard {
     /// The assignment of keys to engines, readable without the store's lock.
     pub keyspaces: moving::Keyspaces,
     pub slots: slots::Slots,
-    pub locks: locks::Locking,
+    pub(crate) locks: locks::Locking,
     store: RwLock<Store>,
     shared: RwLock<Shared>,
     queue: queue::Queue,
@@ -202,8 +198,8 @@ pub struct Shard {
     pub expiry: expiry::ActiveExpiry,
     pub snapshots: snapshot::SnapshotSchedule,
     pub space: space::Space,
-    pub recovery: recovery::Recovery,
-    pub scripts: scripts::Scripts,
+    pub(crate) recovery: recovery::Recovery,
+    pub(crate) scripts: scripts::Scripts,
     pub(crate) search: search::Indexes,
     pub reads: read::Reads,
     lifecycle: lifecycle::Lifecycle,
@@ -250,7 +246,7 @@ pub async fn wait_done(mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<Comma
 }
 
 /// Maps Redis's `appendfsync` setting to an fsync policy. `append_only` is set by `appendonly` or by save points.
-pub fn fsync_policy(append_only: bool, append_fsync: &str) -> FsyncPolicy {
+pub(crate) fn fsync_policy(append_only: bool, append_fsync: &str) -> FsyncPolicy {
     match (append_only, append_fsync) {
         (false, _) => FsyncPolicy::Memory,
         (true, "always") => FsyncPolicy::Always,

@@ -64,11 +64,11 @@ pub struct Keyspaces {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The completed fraction, from 0 to 1.
-    pub done: f64,
+    pub(crate) done: f64,
     /// The error that is blocking progress, if any.
-    pub trouble: Option<String>,
+    pub(crate) trouble: Option<String>,
 }
 
 impl Keyspaces {
@@ -110,22 +110,22 @@ impl Keyspaces {
     }
 
     /// Returns the keyspace lists that may be in force.
-    pub fn lists(&self) -> Arc<KeyspaceLists> {
+    pub(crate) fn lists(&self) -> Arc<KeyspaceLists> {
         Arc::clone(&self.lists.read())
     }
 
     /// Sets whether a change to the target list may begin. A node whose metadata may be stale passes `false`.
-    pub fn allow_change(&self, may_begin: bool) {
+    pub(crate) fn allow_change(&self, may_begin: bool) {
         let _wanted = self.wanted.lock();
         self.may_begin.store(may_begin, Ordering::Relaxed);
     }
 
-    pub fn wanted(&self) -> Option<Arc<KeyspaceRules>> {
+    pub(crate) fn wanted(&self) -> Option<Arc<KeyspaceRules>> {
         self.wanted.lock().clone()
     }
 
     /// Returns the progress of the keyspace change, or `None` if all keys are in their configured engines.
-    pub fn progress(&self) -> Option<Progress> {
+    pub(crate) fn progress(&self) -> Option<Progress> {
         let lists = self.lists();
         let wanted = self.wanted.lock().clone();
         let is_done =
@@ -135,21 +135,21 @@ impl Keyspaces {
     }
 
     /// Returns the encoded list in force, or `None` while a change is running or pending.
-    pub fn settled_list(&self) -> Option<Vec<u8>> {
+    pub(crate) fn settled_list(&self) -> Option<Vec<u8>> {
         let mut list = Vec::new();
         self.lists().iter().next().filter(|_| self.progress().is_none())?.encode(&mut list);
         Some(list)
     }
 
     /// Returns whether keys may be stored on disk, so that a read may block on I/O.
-    pub fn has_row_engines(&self) -> bool {
+    pub(crate) fn has_row_engines(&self) -> bool {
         self.are_several_engines() || self.lists().iter().any(|rules| rules.default_engine() != EngineKind::Hash)
     }
 }
 
 impl Shard {
     /// Sets the target list of keyspaces. While this replica leads, it moves keys to match the list.
-    pub fn want_keyspaces(&self, rules: &Arc<KeyspaceRules>) {
+    pub(crate) fn want_keyspaces(&self, rules: &Arc<KeyspaceRules>) {
         let mut wanted = self.keyspaces.wanted.lock();
         if wanted.as_ref().is_none_or(|wanted| !wanted.places_as(rules)) {
             *wanted = Some(Arc::clone(rules));

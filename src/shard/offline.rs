@@ -29,19 +29,19 @@ use crate::types::{Db, LogIndex, NodeId, ShardId, SlotSet};
 
 /// The parameters that are needed, besides a snapshot and the log, to recreate a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub id: ShardId,
     /// The slots that the shard owned when it was created.
     pub first_slots: SlotSet,
     /// See [`Shared::one_shard`].
     pub one_shard: bool,
-    pub in_cluster: bool,
+    pub(crate) in_cluster: bool,
     pub databases: u16,
 }
 
 /// A shard that only applies the entries that it is given. Every method blocks, and scripts need a stack of
 /// [`THREAD_STACK_BYTES`](crate::limits::THREAD_STACK_BYTES).
-pub struct OfflineShard {
+pub(crate) struct OfflineShard {
     machine: Machine,
     shard: Arc<Shard>,
     term: u64,
@@ -50,7 +50,7 @@ pub struct OfflineShard {
 impl OfflineShard {
     /// Opens a shard in an empty directory from the body of a self-contained snapshot whose last entry is `(term,
     /// index)`.
-    pub fn open(dir: &Path, origin: &Origin, (term, index): (u64, LogIndex), body: &Path) -> io::Result<Self> {
+    pub(crate) fn open(dir: &Path, origin: &Origin, (term, index): (u64, LogIndex), body: &Path) -> io::Result<Self> {
         let log = LogOptions { has_threads: false, ..LogOptions::new(FsyncPolicy::Memory) };
         let options = ShardOptions {
             id: origin.id,
@@ -84,12 +84,13 @@ impl OfflineShard {
         Ok(Self { machine, shard, term })
     }
 
-    pub fn last(&self) -> (u64, LogIndex) {
+    #[cfg(test)]
+    pub(crate) fn last(&self) -> (u64, LogIndex) {
         (self.term, self.shard.applied_index())
     }
 
     /// Applies the next entry. `payload` is `None` for raft's internal entries. After an error the shard is unusable.
-    pub fn apply(&mut self, term: u64, payload: Option<&Bytes>) -> io::Result<()> {
+    pub(crate) fn apply(&mut self, term: u64, payload: Option<&Bytes>) -> io::Result<()> {
         let index = LogIndex(self.shard.applied_index().0 + 1);
         if let Some(payload) = payload {
             let mut adopts_rows = false;
@@ -108,13 +109,13 @@ impl OfflineShard {
     }
 
     /// Returns the slots that the shard owns or has given away, and the transactions that it has prepared or committed.
-    pub fn standing(&self) -> Standing {
+    pub(crate) fn standing(&self) -> Standing {
         let in_cluster = self.shard.store.read().is_in_cluster();
         self.shard.locks.with_locks(|locks| Standing::new(&self.shard.slots.holdings(), locks, in_cluster))
     }
 
     /// Writes a snapshot body from which [`open`](Self::open) can recreate the shard.
-    pub fn save(&self, body: &Path) -> io::Result<()> {
+    pub(crate) fn save(&self, body: &Path) -> io::Result<()> {
         let job = Box::new(snapshot::begin_whole(&self.shard).map_err(io::Error::other)?);
         let mut out = BufWriter::new(File::create(body)?);
         job.write(&mut out)?;
@@ -122,13 +123,13 @@ impl OfflineShard {
     }
 
     /// Returns the digest of all keys that are visible and unexpired at the time of the last entry.
-    pub fn digest(&self) -> io::Result<Digest> {
+    pub(crate) fn digest(&self) -> io::Result<Digest> {
         digest_store(&self.shard.store.read(), self.shard.time.applied()).map_err(io::Error::other)
     }
 
     /// Commits the prepared transactions that `share` lists. Returns an image of the slots that it lists, and their
     /// number of keys, including expired keys.
-    pub fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
+    pub(crate) fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
         let last = self.shard.applied_index().0;
         if self.shard.store.read().engines().any(|(_, engine)| engine.applied() > Some(last)) {
             return Err(io::Error::other("the image has rows of later log entries"));

@@ -20,7 +20,7 @@ use crate::ordered::IntoTree;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub(crate) struct Standing {
     /// False for a standalone server's shards, each of which owns all slots but holds only its own keys.
     in_cluster: bool,
     owned: SlotSet,
@@ -38,16 +38,16 @@ struct Vote {
 
 /// One shard's contribution to the combined data set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Share {
+pub(crate) struct Share {
     /// The slots whose keys are taken from this shard, even if they are hidden.
-    pub slots: SlotSet,
+    pub(crate) slots: SlotSet,
     /// The prepared transactions to commit first, with their times.
-    pub commits: Vec<(TransactionId, UnixMs)>,
+    pub(crate) commits: Vec<(TransactionId, UnixMs)>,
 }
 
 /// The shards' states are inconsistent, so they cannot be from the same instant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unresolved {
+pub(crate) enum Unresolved {
     #[error("no shard has the slots {0}")]
     Missing(Box<SlotSet>),
     #[error("shard {shard} and another both claim the slots {1}", shard = .0.0)]
@@ -55,7 +55,7 @@ pub enum Unresolved {
 }
 
 impl Standing {
-    pub fn new(holdings: &Holdings, locks: &Locks, in_cluster: bool) -> Self {
+    pub(crate) fn new(holdings: &Holdings, locks: &Locks, in_cluster: bool) -> Self {
         let voted = locks.transactions().filter(|transaction| transaction.phase != Phase::Locked);
         let votes = voted.map(|it| {
             let shards = it.shards.iter().map(|(shard, _)| *shard).collect();
@@ -70,19 +70,19 @@ impl Standing {
     }
 
     /// Returns what this shard contributes, if other shards cannot affect that. [`resolve`] returns the same or fails.
-    pub fn certain_share(&self) -> Option<Share> {
+    pub(crate) fn certain_share(&self) -> Option<Share> {
         let is_certain = self.given.is_empty() && self.prepared().next().is_none();
         is_certain.then(|| Share { slots: self.owned.clone(), commits: Vec::new() })
     }
 
     /// Returns the transactions that this shard has prepared but not committed.
-    pub fn prepared(&self) -> impl Iterator<Item = TransactionId> + '_ {
+    pub(crate) fn prepared(&self) -> impl Iterator<Item = TransactionId> + '_ {
         self.votes.iter().filter(|(_, vote)| !vote.is_committed).map(|(id, _)| *id)
     }
 }
 
 /// Computes what each shard contributes to the data set. In a cluster, fails unless each slot has exactly one source.
-pub fn resolve(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Share>, Unresolved> {
+pub(crate) fn resolve(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Share>, Unresolved> {
     let mut slots = sources(shards)?;
     let shares = shards.iter().map(|(id, standing)| {
         let commits = standing.prepared().filter_map(|it| Some((it, commit_time(shards, it, &standing.votes[&it])?)));

@@ -15,24 +15,24 @@ use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
 /// An in-memory store with a fixed time. It counts as one shard, so SORT's BY and GET patterns may name any key.
-pub struct Scratch {
+pub(crate) struct Scratch {
     store: Store,
     now: UnixMs,
     shared: Shared,
 }
 
 impl Scratch {
-    pub fn new(encoding: &EncodingSettings, now: UnixMs, shared: Shared) -> Self {
+    pub(crate) fn new(encoding: &EncodingSettings, now: UnixMs, shared: Shared) -> Self {
         let shared = Shared { one_shard: true, events: EventFilter::parse("KAmn").union(shared.events), ..shared };
         Self { store: Store::scratch(encoding), now, shared }
     }
 
-    pub fn put(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()> {
+    pub(crate) fn put(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()> {
         self.store.hash_engine_mut().put_object(at, object, expires_at)
     }
 
     /// Returns a key's value and expiry time, even if a command has set that time in the past.
-    pub fn value(&self, at: Address<'_>) -> StorageResult<Option<(Object, Option<UnixMs>)>> {
+    pub(crate) fn value(&self, at: Address<'_>) -> StorageResult<Option<(Object, Option<UnixMs>)>> {
         let (engine, at) = (self.store.hash_engine(), at.touching(false));
         match engine.object(at, self.now)? {
             None => engine.object(at, UnixMs(0)),
@@ -41,13 +41,13 @@ impl Scratch {
     }
 
     /// Returns the keys that commands have looked up since the last call.
-    pub fn take_asked(&mut self) -> BTreeSet<(Db, Vec<u8>)> {
+    pub(crate) fn take_asked(&mut self) -> BTreeSet<(Db, Vec<u8>)> {
         self.store.take_asked()
     }
 
     /// Runs a read or a write that uses no randomness, and returns its keyspace notifications of the classes `A`, `m`
     /// and `n`, and of any others that are enabled. Command errors are written to `reply`.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
         reply: &mut Reply<'_>,

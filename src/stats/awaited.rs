@@ -19,38 +19,38 @@ const RENEWAL_MS: i64 = 4_000;
 
 /// Identifies a key in any database. Sent over the bus.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct KeyHash(u16);
+pub(crate) struct KeyHash(u16);
 
 impl KeyHash {
-    pub fn of(key: &[u8]) -> Self {
+    pub(crate) fn of(key: &[u8]) -> Self {
         Self(crc16(key))
     }
 }
 
 #[derive(Default)]
-pub struct AwaitedKeys {
+pub(crate) struct AwaitedKeys {
     latest_ms: AtomicI64,
     until_ms: OnceLock<Box<[AtomicI64]>>,
     /// The keys that are about to be announced to the other nodes.
-    pub unsent: Mutex<Vec<KeyHash>>,
+    pub(crate) unsent: Mutex<Vec<KeyHash>>,
 }
 
 impl AwaitedKeys {
     #[inline]
-    pub fn any(&self, now: UnixMs) -> bool {
+    pub(crate) fn any(&self, now: UnixMs) -> bool {
         now.0 < self.latest_ms.load(Relaxed)
     }
 
-    pub fn has(&self, key: KeyHash, now: UnixMs) -> bool {
+    pub(crate) fn has(&self, key: KeyHash, now: UnixMs) -> bool {
         self.until_ms.get().is_some_and(|all| now.0 < all[usize::from(key.0)].load(Relaxed))
     }
 
     /// Returns whether an awaited key's entry must be renewed.
-    pub fn is_due(&self, key: KeyHash, now: UnixMs) -> bool {
+    pub(crate) fn is_due(&self, key: KeyHash, now: UnixMs) -> bool {
         !self.has(key, UnixMs(now.0 + LIFETIME_MS - RENEWAL_MS))
     }
 
-    pub fn note(&self, key: KeyHash, now: UnixMs) {
+    pub(crate) fn note(&self, key: KeyHash, now: UnixMs) {
         let all = self.until_ms.get_or_init(|| (0..=u16::MAX).map(|_| AtomicI64::new(0)).collect());
         all[usize::from(key.0)].store(now.0 + LIFETIME_MS, Relaxed);
         self.latest_ms.fetch_max(now.0 + LIFETIME_MS, Relaxed);

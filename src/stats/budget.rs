@@ -31,14 +31,14 @@ const REFUSAL_WINDOW: Duration = Duration::from_secs(1);
 const SLACK_DIVISOR: u64 = 256;
 
 /// For each keyspace, the count and size of its persistent keys (index 0) and of its volatile keys (index 1).
-pub type Usage = SmallVec<[[Amount; 2]; 4]>;
+pub(crate) type Usage = SmallVec<[[Amount; 2]; 4]>;
 
 /// A change in a replica's persistent or volatile keys in a keyspace.
-pub struct Change {
-    pub keyspace: usize,
-    pub is_volatile: bool,
-    pub before: Amount,
-    pub after: Amount,
+pub(crate) struct Change {
+    pub(crate) keyspace: usize,
+    pub(crate) is_volatile: bool,
+    pub(crate) before: Amount,
+    pub(crate) after: Amount,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -85,18 +85,18 @@ struct State {
 }
 
 /// A request to evict keys in a scope.
-pub struct Demand {
-    pub scope: usize,
+pub(crate) struct Demand {
+    pub(crate) scope: usize,
     /// Eviction stops at this size.
-    pub target_bytes: u64,
+    pub(crate) target_bytes: u64,
     /// Writers wait above this size; `None` if eviction cannot make room for them.
-    pub ceiling_bytes: Option<u64>,
-    pub usage: Usage,
+    pub(crate) ceiling_bytes: Option<u64>,
+    pub(crate) usage: Usage,
     /// Indexed by keyspace. `NoEviction` for those outside the scope.
-    pub policies: Vec<Policy>,
+    pub(crate) policies: Vec<Policy>,
 }
 
-pub struct Budget {
+pub(crate) struct Budget {
     keyspaces: Vec<MeteredKeyspace>,
     index: PrefixIndex,
     state: Mutex<State>,
@@ -111,12 +111,12 @@ pub struct Budget {
     used_bytes: AtomicU64,
     room: Notify,
     /// Signalled when there may be a [`Demand`].
-    pub demanded: Notify,
+    pub(crate) demanded: Notify,
     /// Keys that this node's replicas have evicted.
-    pub evicted_keys: AtomicU64,
+    pub(crate) evicted_keys: AtomicU64,
 }
 
-pub fn bytes_in(usage: &Usage, scope: usize) -> u64 {
+pub(crate) fn bytes_in(usage: &Usage, scope: usize) -> u64 {
     usage[keyspaces_in(usage, scope)].iter().flatten().map(|amount| amount.bytes).sum()
 }
 
@@ -124,7 +124,7 @@ fn keyspaces_in(usage: &Usage, scope: usize) -> std::ops::RangeInclusive<usize> 
     if scope + 1 == usage.len() { 0..=scope } else { scope..=scope }
 }
 
-pub fn evictable(amounts: [Amount; 2], policy: Policy) -> Amount {
+pub(crate) fn evictable(amounts: [Amount; 2], policy: Policy) -> Amount {
     [false, true].into_iter().filter(|&it| policy.evicts(it)).map(|it| amounts[usize::from(it)]).sum()
 }
 
@@ -172,7 +172,7 @@ impl State {
 
 impl Budget {
     /// Creates a budget without a node limit. The keyspaces must be sorted by prefix length, longest first.
-    pub fn new(keyspaces: Vec<MeteredKeyspace>) -> Self {
+    pub(crate) fn new(keyspaces: Vec<MeteredKeyspace>) -> Self {
         let limits = keyspaces.iter().map(|keyspace| keyspace.limit.max_bytes).chain([0]);
         let state = State {
             usage: smallvec![Default::default(); keyspaces.len() + 1],
@@ -202,49 +202,49 @@ impl Budget {
         }
     }
 
-    pub fn keyspaces(&self) -> &[MeteredKeyspace] {
+    pub(crate) fn keyspaces(&self) -> &[MeteredKeyspace] {
         &self.keyspaces
     }
 
-    pub fn keyspace_of(&self, db: Db, key: &[u8]) -> usize {
+    pub(crate) fn keyspace_of(&self, db: Db, key: &[u8]) -> usize {
         self.index.longest(db, key).unwrap_or(self.keyspaces.len())
     }
 
-    pub fn policies(&self) -> Vec<Policy> {
+    pub(crate) fn policies(&self) -> Vec<Policy> {
         self.state.lock().policies.clone()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.state.lock().usage.clone()
     }
 
     /// Returns whether the node or a keyspace has a limit. Shards must then report their data size after each entry.
     #[inline]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
     }
 
     /// Returns whether this node rejects commands that may allocate memory.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
     }
 
     /// Returns whether commands that may allocate memory have to wait for [`Self::room`].
     #[inline]
-    pub fn holds_writers(&self) -> bool {
+    pub(crate) fn holds_writers(&self) -> bool {
         self.holds_writers.load(Relaxed)
     }
 
     /// Returns whether any keyspace rejects commands that may allocate memory.
     #[inline]
-    pub fn has_full_keyspace(&self) -> bool {
+    pub(crate) fn has_full_keyspace(&self) -> bool {
         self.has_full_keyspace.load(Relaxed)
     }
 
     /// Returns whether a command may allocate memory in a full keyspace.
     #[inline]
-    pub fn refuses(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+    pub(crate) fn refuses(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         spec.flags.has(Flags::WRITE) && self.has_full_keyspace() && self.writes_to_full_keyspace(spec, db, args)
     }
 
@@ -257,7 +257,7 @@ impl Budget {
     }
 
     /// Returns the keyspaces that currently reject writes. For scripts, whose commands are not known in advance.
-    pub fn full_keyspaces(&self) -> FullKeyspaces {
+    pub(crate) fn full_keyspaces(&self) -> FullKeyspaces {
         if !self.has_full_keyspace() {
             return FullKeyspaces::default();
         }
@@ -267,17 +267,17 @@ impl Budget {
     }
 
     /// Returns how far the process is below `maxmemory`; [`u64::MAX`] without a limit.
-    pub fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Relaxed)
     }
 
-    pub fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Relaxed)
     }
 
     /// Records a sample of the process's memory. `settings` returns `maxmemory` and `maxmemory-policy`; with no policy,
     /// no keyspace evicts. It is called under the lock, so that a stale value never replaces a newer one.
-    pub fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
+    pub(crate) fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
         let state = &mut *self.state.lock();
         let (max_bytes, policy) = settings();
         state.max_bytes = max_bytes;
@@ -308,7 +308,7 @@ impl Budget {
         self.judge(state, 0..node);
     }
 
-    pub fn note_changes(&self, changes: &[Change]) {
+    pub(crate) fn note_changes(&self, changes: &[Change]) {
         let state = &mut *self.state.lock();
         changes.iter().for_each(|change| state.apply(change));
         self.judge(state, changes.iter().map(|change| change.keyspace));
@@ -316,7 +316,7 @@ impl Budget {
 
     /// Records that a replica has loaded a snapshot and reported its data. While loading, that data counted as
     /// overhead. To avoid counting it twice, overhead is ignored until the next sample.
-    pub fn note_loaded(&self) {
+    pub(crate) fn note_loaded(&self) {
         let state = &mut *self.state.lock();
         let node = &mut state.scopes[self.keyspaces.len()];
         if node.limit > 0 {
@@ -327,7 +327,7 @@ impl Budget {
 
     /// Records that eviction has freed bytes in a scope. While the data shrinks to a lowered limit, writers may use
     /// half of the freed bytes.
-    pub fn note_freed(&self, number: usize, freed_bytes: u64) {
+    pub(crate) fn note_freed(&self, number: usize, freed_bytes: u64) {
         let state = &mut *self.state.lock();
         let scope = &mut state.scopes[number];
         let grace = scope.bytes + freed_bytes / 2;
@@ -342,7 +342,7 @@ impl Budget {
     }
 
     /// If `holds`, delays writers for `EVICTION_HOLD` because a follower is far above its limit. Else ends that delay.
-    pub fn hold_for_follower(&self, follower: NodeId, holds: bool) {
+    pub(crate) fn hold_for_follower(&self, follower: NodeId, holds: bool) {
         let state = &mut *self.state.lock();
         if holds {
             state.held_until.insert(follower, clock::instant() + EVICTION_HOLD);
@@ -378,7 +378,7 @@ impl Budget {
     }
 
     /// Returns the eviction that a scope currently needs.
-    pub fn demand(&self, scope: usize) -> Option<Demand> {
+    pub(crate) fn demand(&self, scope: usize) -> Option<Demand> {
         let state = self.state.lock();
         let Scope { limit, grace, is_exhausted, .. } = state.scopes[scope];
         let inside = keyspaces_in(&state.usage, scope);
@@ -393,7 +393,7 @@ impl Budget {
     }
 
     /// Waits until eviction has made room. Returns false if no key was evicted for [`EVICTION_TIMEOUT`].
-    pub async fn room(&self) -> bool {
+    pub(crate) async fn room(&self) -> bool {
         let mut room = std::pin::pin!(self.room.notified());
         while self.holds_writers() {
             let evicted = self.evicted_keys.load(Relaxed);
@@ -409,7 +409,7 @@ impl Budget {
     }
 
     /// Returns the part of `used_bytes` that does not count towards `max_bytes`.
-    pub fn uncounted_bytes(&self, used_bytes: u64, max_bytes: u64) -> u64 {
+    pub(crate) fn uncounted_bytes(&self, used_bytes: u64, max_bytes: u64) -> u64 {
         let (state, node) = (self.state.lock(), self.keyspaces.len());
         match state.scopes[node].limit {
             0 => state.transient_bytes,
@@ -418,13 +418,13 @@ impl Budget {
     }
 
     /// Returns the total time spent above a limit, and the length of the current such period.
-    pub fn time_exceeded(&self) -> (Duration, Duration) {
+    pub(crate) fn time_exceeded(&self) -> (Duration, Duration) {
         let state = self.state.lock();
         let current = state.over_since.map_or(Duration::ZERO, |since| since.elapsed());
         (state.over_total + current, current)
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.evicted_keys.store(0, Relaxed);
         let mut state = self.state.lock();
         (state.over_total, state.over_since) = (Duration::ZERO, None);

@@ -12,9 +12,9 @@ use crate::clock;
 use crate::codec::{Decode, Encode};
 
 /// Maximum number of arguments in an entry (Redis's SLOWLOG_ENTRY_MAX_ARGC).
-pub const ENTRY_ARGS_MAX: usize = 32;
+pub(crate) const ENTRY_ARGS_MAX: usize = 32;
 /// Maximum length of an argument in an entry (Redis's SLOWLOG_ENTRY_MAX_STRING).
-pub const ENTRY_ARG_BYTES_MAX: usize = 128;
+pub(crate) const ENTRY_ARG_BYTES_MAX: usize = 128;
 /// Maximum number of entries that are returned to another node with one batch.
 const RELAYED_MAX: usize = 1024;
 
@@ -23,41 +23,41 @@ pub struct Origin {
     pub address: String,
     pub name: String,
     /// Collects the entries of a forwarded batch, which belong in the logs of the client's node.
-    pub relay: Option<Relay>,
+    pub(crate) relay: Option<Relay>,
 }
 
 /// Entries for another node, oldest first.
-pub type Relay = Arc<Mutex<VecDeque<Relayed>>>;
+pub(crate) type Relay = Arc<Mutex<VecDeque<Relayed>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum LogKind {
+pub(crate) enum LogKind {
     Slow,
     LargeRequest,
     LargeReply,
 }
 
 #[derive(Debug, Encode, Decode)]
-pub struct Relayed {
-    pub kind: LogKind,
+pub(crate) struct Relayed {
+    pub(crate) kind: LogKind,
     amount: u64,
     args: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Debug)]
-pub struct LoggedCommand {
-    pub id: u64,
-    pub unix_seconds: i64,
+pub(crate) struct LoggedCommand {
+    pub(crate) id: u64,
+    pub(crate) unix_seconds: i64,
     /// Microseconds or bytes, depending on the log.
-    pub amount: u64,
+    pub(crate) amount: u64,
     /// The command, truncated as in Redis.
-    pub args: Vec<Vec<u8>>,
-    pub origin: Origin,
+    pub(crate) args: Vec<Vec<u8>>,
+    pub(crate) origin: Origin,
     /// The time waited for each cause. Set only in the log of SLOWLOG WAITS.
-    pub waited: Option<Box<Waited>>,
+    pub(crate) waited: Option<Box<Waited>>,
 }
 
 /// A command log, which is off until it is configured.
-pub struct CommandLog {
+pub(crate) struct CommandLog {
     threshold: AtomicI64,
     length_max: AtomicU64,
     /// The next ID, and the entries, newest first.
@@ -72,7 +72,7 @@ impl Default for CommandLog {
 
 impl CommandLog {
     /// A negative threshold turns the log off.
-    pub fn configure(&self, threshold: i64, length_max: u64) {
+    pub(crate) fn configure(&self, threshold: i64, length_max: u64) {
         self.threshold.store(threshold, Relaxed);
         self.length_max.store(length_max, Relaxed);
     }
@@ -94,7 +94,7 @@ impl CommandLog {
     }
 
     /// Logs a command from one of this node's clients, wherever it was executed.
-    pub fn adopt(&self, entry: Relayed, origin: Origin) {
+    pub(crate) fn adopt(&self, entry: Relayed, origin: Origin) {
         self.insert(entry.amount, entry.args, origin, None);
     }
 
@@ -112,15 +112,15 @@ impl CommandLog {
     }
 
     /// Returns up to `count` entries, newest first.
-    pub fn newest(&self, count: usize) -> Vec<LoggedCommand> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<LoggedCommand> {
         self.entries.lock().1.iter().take(count).cloned().collect()
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.entries.lock().1.len()
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.entries.lock().1.clear();
     }
 }

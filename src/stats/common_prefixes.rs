@@ -10,7 +10,7 @@ const NAME_MAX_BYTES: usize = 24;
 
 /// For each first key segment, counts the requests whose keys all share it, and those that share the second too.
 #[derive(Default)]
-pub struct CommonPrefixes {
+pub(crate) struct CommonPrefixes {
     counts: BTreeMap<String, (u32, u32)>,
     samples: u32,
 }
@@ -25,7 +25,7 @@ fn is_word(name: &[u8]) -> bool {
 }
 
 impl CommonPrefixes {
-    pub fn note(&mut self, keys: &[&[u8]]) {
+    pub(crate) fn note(&mut self, keys: &[&[u8]]) {
         let common = |at| segment(keys.first()?, at).filter(|it| keys.iter().all(|key| segment(key, at) == Some(it)));
         // Skip requests with a `{` in a key, because a key's own hash tag takes precedence over any prefix rule.
         if let Some(name) = common(0).filter(|name| is_word(name) && !keys.iter().any(|key| key.contains(&b'{'))) {
@@ -43,7 +43,7 @@ impl CommonPrefixes {
     }
 
     /// Returns the rules that would keep many of the requests in one slot, in the setting's syntax.
-    pub fn suggestion(&self) -> String {
+    pub(crate) fn suggestion(&self) -> String {
         let frequent = self.counts.iter().filter(|(_, (all, _))| *all >= SAMPLES_MIN.max(self.samples / 10));
         let rules =
             frequent.map(|(name, (all, deep))| format!("{name}:{}", if deep * 10 >= all * 9 { "*:" } else { "" }));

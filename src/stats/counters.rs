@@ -23,11 +23,11 @@ use crate::types::{ReadPolicy, UnixMs};
 const SNAPSHOT_RETRY_MS: i64 = 5_000;
 
 #[derive(Default)]
-pub struct CommandStats {
+pub(crate) struct CommandStats {
     /// Calls that were rejected before execution.
-    pub rejected: AtomicU64,
+    pub(crate) rejected: AtomicU64,
     /// Calls that returned an error.
-    pub failed: AtomicU64,
+    pub(crate) failed: AtomicU64,
     /// Striped by thread. Each stripe is allocated at its first use.
     stripes: [OnceLock<Box<Executions>>; STRIPES],
 }
@@ -41,7 +41,7 @@ struct Executions {
 }
 
 impl CommandStats {
-    pub fn record(&self, nanos: u64, failed: bool, track: bool) {
+    pub(crate) fn record(&self, nanos: u64, failed: bool, track: bool) {
         let own = self.add(1, nanos, failed.into());
         if track {
             own.durations[bucket_of(nanos)].fetch_add(1, Ordering::Relaxed);
@@ -63,16 +63,16 @@ impl CommandStats {
         self.stripes.iter().filter_map(|stripe| stripe.get().map(Box::as_ref))
     }
 
-    pub fn calls(&self) -> u64 {
+    pub(crate) fn calls(&self) -> u64 {
         self.used().map(|stripe| stripe.calls.load(Ordering::Relaxed)).sum()
     }
 
-    pub fn nanos(&self) -> u64 {
+    pub(crate) fn nanos(&self) -> u64 {
         self.used().map(|stripe| stripe.nanos.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the number of executions in each duration bucket; see [`bucket_of`].
-    pub fn histogram(&self) -> [u64; BUCKETS] {
+    pub(crate) fn histogram(&self) -> [u64; BUCKETS] {
         self.used().fold([0; BUCKETS], |sum, stripe| {
             std::array::from_fn(|bucket| sum[bucket] + stripe.durations[bucket].load(Ordering::Relaxed))
         })
@@ -87,74 +87,74 @@ impl CommandStats {
 }
 
 /// The number of duration buckets. Their upper bounds double from 128 ns to 17 s.
-pub const BUCKETS: usize = 28;
+pub(crate) const BUCKETS: usize = 28;
 
 /// Base-2 logarithm of the first bucket's upper bound.
 const FIRST_BOUND_LOG2: u32 = 7;
 
 #[inline]
-pub fn bucket_of(nanos: u64) -> usize {
+pub(crate) fn bucket_of(nanos: u64) -> usize {
     let above = nanos.saturating_sub(1) >> FIRST_BOUND_LOG2;
     ((u64::BITS - above.leading_zeros()) as usize).min(BUCKETS - 1)
 }
 
 /// Returns a bucket's inclusive upper bound, in nanoseconds. The last bucket also holds all longer durations.
-pub fn bucket_bound(bucket: usize) -> u64 {
+pub(crate) fn bucket_bound(bucket: usize) -> u64 {
     1 << (bucket as u32 + FIRST_BOUND_LOG2)
 }
 
 /// The counters and other state that all shards of a process share.
 pub struct Counters {
     /// Indexed by the command's position in the table.
-    pub commands: Box<[CommandStats]>,
+    pub(crate) commands: Box<[CommandStats]>,
     /// Indexed by the command's position in the table, then by the subcommand's.
     subcommands: Box<[Box<[CommandStats]>]>,
-    pub errors: ErrorStats,
-    pub import: ImportHold,
-    pub migrations: MigrationStats,
-    pub cross_shard: CrossShard,
-    pub outcomes: super::outcomes::OutcomeStats,
-    pub crossing: super::crossing::CrossingStats,
-    pub awaited: super::awaited::AwaitedKeys,
-    pub planted: PlantedBugs,
-    pub scrub: super::scrub::ScrubStats,
+    pub(crate) errors: ErrorStats,
+    pub(crate) import: ImportHold,
+    pub(crate) migrations: MigrationStats,
+    pub(crate) cross_shard: CrossShard,
+    pub(crate) outcomes: super::outcomes::OutcomeStats,
+    pub(crate) crossing: super::crossing::CrossingStats,
+    pub(crate) awaited: super::awaited::AwaitedKeys,
+    pub(crate) planted: PlantedBugs,
+    pub(crate) scrub: super::scrub::ScrubStats,
     /// The `latency-tracking` setting.
     track_latency: AtomicBool,
-    pub budget: Budget,
+    pub(crate) budget: Budget,
     /// Key lookups that found the key.
-    pub hits: StripedCounter,
+    pub(crate) hits: StripedCounter,
     /// Key lookups that found no key.
-    pub misses: StripedCounter,
+    pub(crate) misses: StripedCounter,
     pub expired: AtomicU64,
     pub expired_fields: AtomicU64,
-    pub scripts: super::scripts::RunningScripts,
-    pub slowlog: SlowLog,
-    pub traffic: Traffic,
-    pub load: LoadSampler,
+    pub(crate) scripts: super::scripts::RunningScripts,
+    pub(crate) slowlog: SlowLog,
+    pub(crate) traffic: Traffic,
+    pub(crate) load: LoadSampler,
     waits: [CommandStats; Wait::ALL.len()],
     reads: [StripedCounter; 4],
     read_seed: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ReplicaUsage {
+pub(crate) struct ReplicaUsage {
     /// The memory of all engines, including buffers and caches.
-    pub memory_bytes: u64,
-    pub hash_bytes: u64,
-    pub lsm_bytes: u64,
-    pub btree_bytes: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) hash_bytes: u64,
+    pub(crate) lsm_bytes: u64,
+    pub(crate) btree_bytes: u64,
     /// An estimate of how much larger the files would be without compression.
-    pub compression_saved_bytes: u64,
+    pub(crate) compression_saved_bytes: u64,
 }
 
 pub struct ShardStats {
     /// Changes since the shard was opened. Never reset.
-    pub dirty: AtomicU64,
-    pub entries: AtomicU64,
+    pub(crate) dirty: AtomicU64,
+    pub(crate) entries: AtomicU64,
     /// The size of the data when it was last measured.
-    pub seen_bytes: AtomicU64,
+    pub(crate) seen_bytes: AtomicU64,
     /// The memory and file sizes of the engines when they were last measured.
-    pub seen_usage: parking_lot::Mutex<ReplicaUsage>,
+    pub(crate) seen_usage: parking_lot::Mutex<ReplicaUsage>,
     snapshot_last_ms: AtomicI64,
     snapshot_failed_ms: AtomicI64,
     snapshot_bytes: AtomicU64,
@@ -217,16 +217,16 @@ impl Default for ShardStats {
 }
 
 impl Counters {
-    pub fn with_budget(budget: Budget) -> Self {
+    pub(crate) fn with_budget(budget: Budget) -> Self {
         Self { budget, ..Self::default() }
     }
 
-    pub fn of(&self, spec: &'static CommandSpec) -> &CommandStats {
+    pub(crate) fn of(&self, spec: &'static CommandSpec) -> &CommandStats {
         &self.commands[table::index_of(spec)]
     }
 
     /// Returns the counters of a request's subcommand, if it has one, or else of its command.
-    pub fn of_request(&self, spec: &'static CommandSpec, args: &[&[u8]]) -> &CommandStats {
+    pub(crate) fn of_request(&self, spec: &'static CommandSpec, args: &[&[u8]]) -> &CommandStats {
         let position = match args.get(1) {
             Some(name) => spec.subcommands.iter().position(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name)),
             None => None,
@@ -236,7 +236,7 @@ impl Counters {
     }
 
     /// Returns all counters with their names in INFO: `get`, `config`, `config|get`.
-    pub fn named(&self) -> impl Iterator<Item = (String, &CommandStats)> {
+    pub(crate) fn named(&self) -> impl Iterator<Item = (String, &CommandStats)> {
         table::all().zip(&self.commands).zip(&self.subcommands).flat_map(|((spec, counters), subcounters)| {
             let subcommands = spec.subcommands.iter().zip(subcounters).map(|(subcommand, counters)| {
                 (format!("{}|{}", spec.name, subcommand.name).to_ascii_lowercase(), counters)
@@ -245,26 +245,26 @@ impl Counters {
         })
     }
 
-    pub fn waits_for(&self, wait: Wait) -> &CommandStats {
+    pub(crate) fn waits_for(&self, wait: Wait) -> &CommandStats {
         &self.waits[wait as usize]
     }
 
-    pub fn reads_of(&self, policy: ReadPolicy) -> &StripedCounter {
+    pub(crate) fn reads_of(&self, policy: ReadPolicy) -> &StripedCounter {
         &self.reads[policy as usize]
     }
 
     #[inline]
-    pub fn tracks_latency(&self) -> bool {
+    pub(crate) fn tracks_latency(&self) -> bool {
         self.track_latency.load(Ordering::Relaxed)
     }
 
-    pub fn set_latency_tracking(&self, on: bool) {
+    pub(crate) fn set_latency_tracking(&self, on: bool) {
         self.track_latency.store(on, Ordering::Relaxed);
     }
 
     /// Returns a seed for the random numbers of reads, sampling and the like. The seed is itself random, because evenly
     /// spaced seeds could yield overlapping sequences.
-    pub fn next_read_seed(&self) -> u64 {
+    pub(crate) fn next_read_seed(&self) -> u64 {
         thread_local! {
             /// Each thread counts from its own random start, so that no counter is shared.
             static NEXT: Cell<Option<u64>> = const { Cell::new(None) };
@@ -276,7 +276,7 @@ impl Counters {
     }
 
     /// Implements `CONFIG RESETSTAT`.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         for counters in self.commands.iter().chain(self.subcommands.iter().flatten()).chain(&self.waits) {
             counters.reset();
         }
@@ -323,15 +323,15 @@ impl ShardStats {
         self.snapshot_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    pub fn snapshot_bytes(&self) -> u64 {
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn snapshot_last(&self) -> Option<UnixMs> {
+    pub(crate) fn snapshot_last(&self) -> Option<UnixMs> {
         Some(self.snapshot_last_ms.load(Ordering::Relaxed)).filter(|&at| at != 0).map(UnixMs)
     }
 
-    pub fn snapshot_ok(&self) -> bool {
+    pub(crate) fn snapshot_ok(&self) -> bool {
         self.snapshot_failed_ms.load(Ordering::Relaxed) == i64::MIN
     }
 
@@ -343,7 +343,7 @@ impl ShardStats {
 
 /// Accumulates the counts of a batch of commands, so that shared counters are touched rarely.
 #[derive(Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     spec: Option<&'static CommandSpec>,
     calls: u64,
     nanos: u64,
@@ -353,15 +353,15 @@ pub struct Tally {
     buckets_used: u32,
     /// A wait that reached the slow log's threshold. It is logged with the next command that is recorded.
     long_wait: Option<Box<Waited>>,
-    pub lease_reads: u64,
-    pub hits: u64,
-    pub misses: u64,
+    pub(crate) lease_reads: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
 }
 
 impl Tally {
     /// Records an executed command in the command statistics, and in the slow log if it was slow.
     #[inline(always)]
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         stats: &Counters,
         (spec, args): (&'static CommandSpec, &[&[u8]]),
@@ -377,7 +377,7 @@ impl Tally {
     }
 
     /// Records the waits that preceded the next commands.
-    pub fn note_waits(&mut self, stats: &Counters, waited: Waited) {
+    pub(crate) fn note_waits(&mut self, stats: &Counters, waited: Waited) {
         let mut total_nanos = 0;
         for wait in Wait::ALL.into_iter().filter(|&wait| !waited[wait].is_zero()) {
             let nanos = waited[wait].as_nanos() as u64;
@@ -420,7 +420,7 @@ impl Tally {
         (self.calls, self.nanos, self.failed) = (0, 0, 0);
     }
 
-    pub fn flush(&mut self, stats: &Counters) {
+    pub(crate) fn flush(&mut self, stats: &Counters) {
         self.flush_command(stats);
         let lease_reads = stats.reads_of(ReadPolicy::Lease);
         for (counter, count) in

@@ -10,38 +10,38 @@ use super::common_prefixes::CommonPrefixes;
 use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX};
 
 /// Counted since the start or `CONFIG RESETSTAT`.
-pub struct CrossShard {
+pub(crate) struct CrossShard {
     /// Requests that were read without locks and then validated.
-    pub validated: AtomicU64,
+    pub(crate) validated: AtomicU64,
     /// Completed requests that took their locks with `Prepare` itself, without an earlier round trip.
-    pub direct: AtomicU64,
+    pub(crate) direct: AtomicU64,
     /// Completed requests that took their locks before `Prepare`.
-    pub locked: AtomicU64,
+    pub(crate) locked: AtomicU64,
     /// Transactions that this node's driver has committed.
-    pub commits: AtomicU64,
+    pub(crate) commits: AtomicU64,
     /// Commits that replied as soon as all shards had prepared.
-    pub early_replies: AtomicU64,
+    pub(crate) early_replies: AtomicU64,
     /// Attempts that were aborted with nothing written.
-    pub aborts: AtomicU64,
+    pub(crate) aborts: AtomicU64,
     /// Times that an attempt hit another transaction's lock or failed validation.
-    pub conflicts: AtomicU64,
+    pub(crate) conflicts: AtomicU64,
     /// Times that a command, a transaction or a slot hand-over waited for locks at this node's leaders.
-    pub lock_waits: AtomicU64,
+    pub(crate) lock_waits: AtomicU64,
     /// Times that a script was run again, because it needed more locks or a predicted reply was wrong.
-    pub reruns: AtomicU64,
+    pub(crate) reruns: AtomicU64,
     /// Round trips to other nodes, to read keys or to try commands.
-    pub remote_calls: AtomicU64,
+    pub(crate) remote_calls: AtomicU64,
     /// Runs of scripts that a shard undid or discarded, and handed back to the transaction driver.
-    pub undone_scripts: AtomicU64,
+    pub(crate) undone_scripts: AtomicU64,
     /// Requests that have exceeded `cross-shard-max-ms` or `cross-shard-max-bytes`.
-    pub limit_failures: AtomicU64,
+    pub(crate) limit_failures: AtomicU64,
     /// Abandoned transactions that this node's leaders have finished.
-    pub settled: AtomicU64,
+    pub(crate) settled: AtomicU64,
     /// Requests that returned an "outcome unknown" error.
-    pub unknown_outcomes: AtomicU64,
+    pub(crate) unknown_outcomes: AtomicU64,
     /// A copy of the `cross-shard-max-ms` setting, which shards read. Not a counter.
-    pub max_ms: AtomicU64,
-    pub prefixes: Mutex<CommonPrefixes>,
+    pub(crate) max_ms: AtomicU64,
+    pub(crate) prefixes: Mutex<CommonPrefixes>,
 }
 
 impl Default for CrossShard {
@@ -68,7 +68,7 @@ impl Default for CrossShard {
 }
 
 impl CrossShard {
-    pub fn named(&self) -> [(&'static str, &AtomicU64); 14] {
+    pub(crate) fn named(&self) -> [(&'static str, &AtomicU64); 14] {
         [
             ("validated", &self.validated),
             ("direct", &self.direct),
@@ -88,23 +88,23 @@ impl CrossShard {
     }
 
     /// Returns a transaction's time limit.
-    pub fn time_max(&self) -> Duration {
+    pub(crate) fn time_max(&self) -> Duration {
         Duration::from_millis(self.max_ms.load(Relaxed))
     }
 
     /// Returns the time without progress after which a transaction is overdue.
-    pub fn overdue_after(&self) -> Duration {
+    pub(crate) fn overdue_after(&self) -> Duration {
         (self.time_max() * 2).min(DRIVER_SILENCE_MAX)
     }
 
     /// Returns the longest wait for a lock that a leader ends early if the lock is a lasting one.
-    pub fn brief_wait(&self) -> Duration {
+    pub(crate) fn brief_wait(&self) -> Duration {
         self.overdue_after() * 3 / 8
     }
 
     /// Returns the time without progress after which a lock holder counts as stuck: `overdue_after`, plus the time to
     /// finish an abandoned transaction despite an election.
-    pub fn stuck_after(&self) -> Duration {
+    pub(crate) fn stuck_after(&self) -> Duration {
         const SETTLING: Duration = Duration::from_secs(2);
         self.overdue_after().saturating_add(SETTLING)
     }

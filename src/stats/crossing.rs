@@ -18,15 +18,15 @@ const REQUESTS_MIN: u64 = 10;
 
 /// Recent requests with keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Requests {
-    pub all: u64,
+pub(crate) struct Requests {
+    pub(crate) all: u64,
     /// The requests that use several slots, or belong to a transaction or an ordered pipeline that does.
-    pub crossing: u64,
+    pub(crate) crossing: u64,
 }
 
 impl Requests {
     /// Returns the share of cross-slot requests over several nodes, or `None` if there were too few requests.
-    pub fn crossing_share(nodes: impl Iterator<Item = Self>) -> Option<f64> {
+    pub(crate) fn crossing_share(nodes: impl Iterator<Item = Self>) -> Option<f64> {
         let (all, crossing) = nodes.fold((0, 0), |sum, node| (sum.0 + node.all, sum.1 + node.crossing));
         (all >= REQUESTS_MIN).then(|| crossing as f64 / all as f64)
     }
@@ -41,7 +41,7 @@ struct Sums {
 }
 
 #[derive(Default)]
-pub struct CrossingStats {
+pub(crate) struct CrossingStats {
     sums: Mutex<Sums>,
     /// The turns that are skipped for each sample, on average.
     skipped: AtomicU64,
@@ -50,12 +50,12 @@ pub struct CrossingStats {
 impl CrossingStats {
     /// Decides by a random number whether to sample a turn. If so, returns how many turns the sample stands for.
     #[inline]
-    pub fn draw(&self, random: u32) -> Option<u64> {
+    pub(crate) fn draw(&self, random: u32) -> Option<u64> {
         let weight = self.skipped.load(Relaxed) + 1;
         (u64::from(random) * weight <= u64::from(u32::MAX)).then_some(weight)
     }
 
-    pub fn add(&self, weight: u64, requests: Requests) {
+    pub(crate) fn add(&self, weight: u64, requests: Requests) {
         let sums = &mut *self.sums.lock();
         sums.turns += weight as f64;
         sums.all += (weight * requests.all) as f64;
@@ -64,7 +64,7 @@ impl CrossingStats {
     }
 
     /// Returns the request counts, decayed exponentially with `half_life`.
-    pub fn recent(&self, now: Instant, half_life: Duration) -> Requests {
+    pub(crate) fn recent(&self, now: Instant, half_life: Duration) -> Requests {
         let Sums { turns, all, crossing, decayed_at } = &mut *self.sums.lock();
         let passed = decayed_at.replace(now).map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         let left = 0.5_f64.powf(passed.div_duration_f64(half_life));

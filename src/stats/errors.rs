@@ -14,7 +14,7 @@ use crate::limits::{ERROR_CODE_MAX_BYTES, ERROR_CODES_MAX};
 /// The dispatcher counts its own errors as it writes them. All other replies are scanned when they reach the
 /// connection, so it makes no difference which node has produced an error, or how often a request was retried.
 #[derive(Default)]
-pub struct ErrorStats {
+pub(crate) struct ErrorStats {
     total: AtomicU64,
     by_code: Mutex<BTreeMap<String, u64>>,
 }
@@ -22,7 +22,7 @@ pub struct ErrorStats {
 impl ErrorStats {
     /// Counts an error reply; `text` begins with its code.
     #[cold]
-    pub fn count(&self, text: &str) {
+    pub(crate) fn count(&self, text: &str) {
         self.total.fetch_add(1, Ordering::Relaxed);
         let text = &text[..text.floor_char_boundary(ERROR_CODE_MAX_BYTES)];
         let code = text.split([' ', '\r', '\n']).next().unwrap_or("ERR");
@@ -54,15 +54,15 @@ impl ErrorStats {
         }
     }
 
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    pub fn by_code(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn by_code(&self) -> BTreeMap<String, u64> {
         self.by_code.lock().clone()
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.total.store(0, Ordering::Relaxed);
         self.by_code.lock().clear();
     }

@@ -13,36 +13,36 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 
 /// The index of the execution time, in nanoseconds, in a [`Cost`].
-pub const CPU: usize = 0;
+pub(crate) const CPU: usize = 0;
 /// The index of the request and reply bytes in a `Cost`.
-pub const NET: usize = 1;
+pub(crate) const NET: usize = 1;
 
-pub type Cost = [u64; 2];
+pub(crate) type Cost = [u64; 2];
 
 /// The arguments of HOTKEYS START.
-pub struct HotKeysOptions {
+pub(crate) struct HotKeysOptions {
     /// Whether keys are ranked by each metric.
-    pub metrics: [bool; 2],
+    pub(crate) metrics: [bool; 2],
     /// The number of keys to report for each metric.
-    pub count: usize,
+    pub(crate) count: usize,
     /// The time after which tracking stops by itself.
-    pub duration_ms: i64,
+    pub(crate) duration_ms: i64,
     /// One in this many commands is sampled.
-    pub sample_ratio: u64,
+    pub(crate) sample_ratio: u64,
     /// The slots whose keys are tracked; empty for all.
-    pub slots: BTreeSet<u16>,
+    pub(crate) slots: BTreeSet<u16>,
 }
 
-pub struct HotKeys {
-    pub options: HotKeysOptions,
+pub(crate) struct HotKeys {
+    pub(crate) options: HotKeysOptions,
     /// In ms since the Unix epoch.
-    pub started_ms: i64,
+    pub(crate) started_ms: i64,
     /// The cost of all commands with keys.
-    pub all: Cost,
+    pub(crate) all: Cost,
     /// The part of `all` in the selected slots.
-    pub selected: Cost,
+    pub(crate) selected: Cost,
     /// The part of `selected` that was sampled.
-    pub sampled: Cost,
+    pub(crate) sampled: Cost,
     started_cpu_ms: [u64; 2],
     /// [`Self::elapsed_ms`] when tracking stopped.
     stopped: Option<(i64, [u64; 2])>,
@@ -51,7 +51,7 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    pub fn start(options: HotKeysOptions) -> Self {
+    pub(crate) fn start(options: HotKeysOptions) -> Self {
         Self {
             options,
             started_ms: clock::now().0,
@@ -65,11 +65,11 @@ impl HotKeys {
         }
     }
 
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.stopped.is_none()
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.stopped = Some(self.elapsed_ms());
     }
 
@@ -80,7 +80,7 @@ impl HotKeys {
     }
 
     /// Returns the duration of the tracking, and the process's user and system time during it.
-    pub fn elapsed_ms(&self) -> (i64, [u64; 2]) {
+    pub(crate) fn elapsed_ms(&self) -> (i64, [u64; 2]) {
         self.stopped.unwrap_or_else(|| {
             let cpu_ms = usage::cpu_ms();
             let duration_ms = (clock::now().0 - self.started_ms).clamp(0, self.options.duration_ms);
@@ -109,7 +109,7 @@ impl HotKeys {
     }
 
     /// Returns the most expensive keys by a metric, hottest first. The amounts are lower bounds.
-    pub fn hottest(&self, metric: usize) -> Vec<(&[u8], u64)> {
+    pub(crate) fn hottest(&self, metric: usize) -> Vec<(&[u8], u64)> {
         self.rankings[metric].top(self.options.count)
     }
 }

@@ -9,27 +9,27 @@ const SAMPLES_MAX: usize = 160;
 
 /// The highest latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
-    pub unix_seconds: i64,
-    pub millis: u64,
+pub(crate) struct Sample {
+    pub(crate) unix_seconds: i64,
+    pub(crate) millis: u64,
 }
 
 /// The samples of one event, oldest first.
 #[derive(Clone, Debug, Default)]
-pub struct Series {
-    pub samples: VecDeque<Sample>,
+pub(crate) struct Series {
+    pub(crate) samples: VecDeque<Sample>,
     /// The all-time maximum, including samples that have been dropped.
-    pub max_millis: u64,
+    pub(crate) max_millis: u64,
 }
 
 #[derive(Default)]
-pub struct LatencyMonitor {
+pub(crate) struct LatencyMonitor {
     events: Mutex<BTreeMap<&'static str, Series>>,
 }
 
 impl LatencyMonitor {
     #[cold]
-    pub fn note(&self, event: &'static str, unix_seconds: i64, millis: u64) {
+    pub(crate) fn note(&self, event: &'static str, unix_seconds: i64, millis: u64) {
         let mut events = self.events.lock();
         let series = events.entry(event).or_default();
         series.max_millis = series.max_millis.max(millis);
@@ -44,16 +44,16 @@ impl LatencyMonitor {
         }
     }
 
-    pub fn events(&self) -> BTreeMap<&'static str, Series> {
+    pub(crate) fn events(&self) -> BTreeMap<&'static str, Series> {
         self.events.lock().clone()
     }
 
-    pub fn series(&self, event: &str) -> Option<Series> {
+    pub(crate) fn series(&self, event: &str) -> Option<Series> {
         self.events.lock().get(event).cloned()
     }
 
     /// Removes the events for which `chosen` is true, and returns their number.
-    pub fn reset(&self, chosen: impl Fn(&str) -> bool) -> usize {
+    pub(crate) fn reset(&self, chosen: impl Fn(&str) -> bool) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
         events.retain(|event, _| !chosen(event));

@@ -41,23 +41,23 @@ thread_local! {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Work {
+pub(crate) struct Work {
     /// The estimated number of commands. A command with several keys counts once for each key.
-    pub operations: u64,
+    pub(crate) operations: u64,
     /// Time at this node as the shard's leader.
-    pub leader_nanos: u64,
+    pub(crate) leader_nanos: u64,
     /// Estimated time that each follower spends replaying the writes.
-    pub replay_nanos: u64,
+    pub(crate) replay_nanos: u64,
     /// Time at this node for reads as a follower.
-    pub follower_nanos: u64,
+    pub(crate) follower_nanos: u64,
 }
 
 #[derive(Clone, Debug, Default, Encode, Decode)]
-pub struct Samples {
-    pub duration: Duration,
-    pub slots: BTreeMap<u16, Work>,
+pub(crate) struct Samples {
+    pub(crate) duration: Duration,
+    pub(crate) slots: BTreeMap<u16, Work>,
     /// The busiest keys, each with its slot and its estimated time in nanoseconds since it last entered the ranking.
-    pub keys: Vec<(u16, Vec<u8>, u64)>,
+    pub(crate) keys: Vec<(u16, Vec<u8>, u64)>,
 }
 
 struct Window {
@@ -71,7 +71,7 @@ struct Window {
 }
 
 #[derive(Default)]
-pub struct LoadSampler {
+pub(crate) struct LoadSampler {
     /// One in this many commands is sampled; 0 without a window.
     period: AtomicU32,
     window: Mutex<Option<Window>>,
@@ -80,7 +80,7 @@ pub struct LoadSampler {
 impl LoadSampler {
     /// Offers an executed command to the sampler. `leads` returns whether this node leads its shard.
     #[inline]
-    pub fn observe(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
+    pub(crate) fn observe(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
         if self.is_due(nanos) {
             self.note(spec, args, nanos, leads(), spec.flags.has(Flags::WRITE));
         }
@@ -88,7 +88,13 @@ impl LoadSampler {
 
     /// Like `observe`, for a command that no follower replays, even if it is a write.
     #[inline]
-    pub fn observe_unlogged(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
+    pub(crate) fn observe_unlogged(
+        &self,
+        spec: &CommandSpec,
+        args: &[&[u8]],
+        nanos: u64,
+        leads: impl FnOnce() -> bool,
+    ) {
         if self.is_due(nanos) {
             self.note(spec, args, nanos, leads(), false);
         }
@@ -137,7 +143,7 @@ impl LoadSampler {
     }
 
     /// Opens a new window, and returns the results of the previous one.
-    pub fn turn(&self) -> Option<Samples> {
+    pub(crate) fn turn(&self) -> Option<Samples> {
         let new = Window {
             opened: clock::instant(),
             samples: 0,
@@ -158,7 +164,7 @@ impl LoadSampler {
     }
 
     /// Stops sampling until the next [`Self::turn`].
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut window = self.window.lock();
         self.period.store(0, Relaxed);
         *window = None;

@@ -9,7 +9,7 @@ const V2_LIMITS: [(&str, &str); 2] = [("memory.max", ""), ("memory.high", "")];
 const V1_LIMITS: [(&str, &str); 2] = [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")];
 
 /// Returns the machine's physical memory in bytes.
-pub fn machine_total() -> u64 {
+pub(crate) fn machine_total() -> u64 {
     let kibibytes = std::fs::read_to_string("/proc/meminfo")
         .ok()
         .and_then(|meminfo| meminfo.lines().next()?.split_whitespace().nth(1)?.parse::<u64>().ok())
@@ -18,7 +18,7 @@ pub fn machine_total() -> u64 {
 }
 
 /// Returns `MemAvailable` from proc(5) in bytes. That value describes the host, so it is capped by a container's limit.
-pub fn available() -> Option<u64> {
+pub(crate) fn available() -> Option<u64> {
     let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
     let bytes = line.split_whitespace().next()?.parse::<u64>().ok()? * 1024;
@@ -32,13 +32,13 @@ pub(crate) fn free_for_process() -> u64 {
 }
 
 /// Returns the bytes that this process may use: its cgroup limit, or else the machine's memory.
-pub fn allowed_total() -> u64 {
+pub(crate) fn allowed_total() -> u64 {
     container_limit().unwrap_or_else(machine_total)
 }
 
 /// Returns this process's cgroup memory limit in bytes, if it is below the machine's memory. Cgroups v1 report "no
 /// limit" as a huge number.
-pub fn container_limit() -> Option<u64> {
+pub(crate) fn container_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     group_limit(Path::new("/sys/fs/cgroup"), &groups).filter(|limit| *limit < machine_total())
 }

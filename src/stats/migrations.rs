@@ -3,18 +3,18 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 #[derive(Default)]
-pub struct MigrationStats {
+pub(crate) struct MigrationStats {
     /// Migrations that have handed their slots over.
-    pub done: AtomicU64,
-    pub failed: AtomicU64,
+    pub(crate) done: AtomicU64,
+    pub(crate) failed: AtomicU64,
     /// Bytes sent to targets: the slots' data, and the writes made to them during the migration.
-    pub bytes: AtomicU64,
+    pub(crate) bytes: AtomicU64,
     /// The longest time for which the slots of a successful hand-over were not served.
-    pub longest_freeze_us: AtomicU64,
+    pub(crate) longest_freeze_us: AtomicU64,
     /// Makes both sides compute a digest of the slots during each hand-over. Their clients wait meanwhile.
-    pub compares_digests: AtomicBool,
+    pub(crate) compares_digests: AtomicBool,
     /// Hand-overs at which digests were compared.
-    pub digests_compared: AtomicU64,
+    pub(crate) digests_compared: AtomicU64,
     /// Hand-overs that were aborted because the digests differed.
-    pub digests_differed: AtomicU64,
+    pub(crate) digests_differed: AtomicU64,
 }

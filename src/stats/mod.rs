@@ -17,31 +17,31 @@
 //!
 //! `problems` defines the one list of problems that the status, INFO, the metrics and the console all show.
 
-pub mod address_space;
-pub mod awaited;
-pub mod budget;
-pub mod command_log;
-pub mod common_prefixes;
-pub mod counters;
-pub mod cross_shard;
-pub mod crossing;
-pub mod errors;
-pub mod hot_keys;
-pub mod import_hold;
-pub mod latency;
-pub mod load;
-pub mod machine;
-pub mod migrations;
-pub mod outcomes;
-pub mod planted;
-pub mod problems;
-pub mod process;
-pub mod scripts;
-pub mod scrub;
-pub mod slowlog;
-pub mod striped;
-pub mod traffic;
-pub mod usage;
-pub mod waits;
+pub(crate) mod address_space;
+pub(crate) mod awaited;
+pub(crate) mod budget;
+pub(crate) mod command_log;
+pub(crate) mod common_prefixes;
+pub(crate) mod counters;
+pub(crate) mod cross_shard;
+pub(crate) mod crossing;
+pub(crate) mod errors;
+pub(crate) mod hot_keys;
+pub(crate) mod import_hold;
+pub(crate) mod latency;
+pub(crate) mod load;
+pub(crate) mod machine;
+pub(crate) mod migrations;
+pub(crate) mod outcomes;
+pub(crate) mod planted;
+pub(crate) mod problems;
+pub(crate) mod process;
+pub(crate) mod scripts;
+pub(crate) mod scrub;
+pub(crate) mod slowlog;
+pub(crate) mod striped;
+pub(crate) mod traffic;
+pub(crate) mod usage;
+pub(crate) mod waits;
 
-pub use counters::{Counters, ShardStats};
+pub(crate) use counters::{Counters, ShardStats};

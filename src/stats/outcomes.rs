@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 #[derive(Default)]
-pub struct OutcomeStats {
+pub(crate) struct OutcomeStats {
     /// Requests whose replies were recovered, or that turned out not to be executed.
-    pub recovered: AtomicU64,
+    pub(crate) recovered: AtomicU64,
     /// Requests whose outcome stayed unknown.
-    pub unknown: AtomicU64,
+    pub(crate) unknown: AtomicU64,
     /// The memory of all replicas' outcome tables.
-    pub table_bytes: AtomicUsize,
+    pub(crate) table_bytes: AtomicUsize,
 }
 
 impl OutcomeStats {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident = $name:literal,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Bug {
+        pub(crate) enum Bug {
             $($(#[$doc])* $bug,)*
         }
 
@@ -58,27 +58,27 @@ bugs! {
 }
 
 impl Bug {
-    pub fn named(name: &[u8]) -> Option<Self> {
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
         NAMES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(bug, _)| *bug)
     }
 }
 
 /// The bugs that are planted in this process. Only a restart removes them.
 #[derive(Default)]
-pub struct PlantedBugs(AtomicU32);
+pub(crate) struct PlantedBugs(AtomicU32);
 
 impl PlantedBugs {
-    pub fn plant(&self, bug: Bug) {
+    pub(crate) fn plant(&self, bug: Bug) {
         self.0.fetch_or(1 << bug as u32, Relaxed);
     }
 
     #[inline]
-    pub fn has(&self, bug: Bug) -> bool {
+    pub(crate) fn has(&self, bug: Bug) -> bool {
         cfg!(any(test, debug_assertions)) && self.0.load(Relaxed) & (1 << bug as u32) != 0
     }
 
     /// Returns the names of the planted bugs, separated by commas.
-    pub fn names(&self) -> String {
+    pub(crate) fn names(&self) -> String {
         let names = NAMES.iter().filter(|(bug, _)| self.has(*bug)).map(|(_, name)| *name);
         names.collect::<Vec<_>>().join(",")
     }

@@ -14,7 +14,7 @@ pub(crate) const FIRST_INDEX_BUILD: &str =
     "a new search index or field is being built, and its searches wait; FT.INFO shows the progress";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub(crate) enum Severity {
     /// Requests fail, or would after one more failure or restart. The verdict is DEGRADED.
     Critical,
     /// Needs attention, but does not change the verdict.
@@ -22,7 +22,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Critical => "critical",
             Self::Warning => "warning",
@@ -36,19 +36,19 @@ macro_rules! codes {
         ///
         /// Codes are sent over the bus, so a new one goes at the end and needs a feature level.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-        pub enum Code {
+        pub(crate) enum Code {
             $(#[doc = concat!("`", $name, "`")] $code,)*
         }
 
         impl Code {
-            pub const ALL: &[Self] = &[$(Self::$code),*];
+            pub(crate) const ALL: &[Self] = &[$(Self::$code),*];
 
-            pub fn name(self) -> &'static str {
+            pub(crate) fn name(self) -> &'static str {
                 match self { $(Self::$code => $name,)* }
             }
 
             /// Returns the highest severity that such a problem can have.
-            pub fn severity(self) -> Severity {
+            pub(crate) fn severity(self) -> Severity {
                 match self { $(Self::$code => Severity::$severity,)* }
             }
         }
@@ -95,7 +95,7 @@ codes! {
 
 impl Code {
     /// Creates a problem of this kind. `text` is the cause, a semicolon, and the next step.
-    pub fn with(self, text: impl Display) -> Problem {
+    pub(crate) fn with(self, text: impl Display) -> Problem {
         Problem { code: self, text: text.to_string() }
     }
 
@@ -105,15 +105,15 @@ impl Code {
     }
 
     /// Returns whether restarting a node with such a problem would do harm.
-    pub fn forbids_restart(self) -> bool {
+    pub(crate) fn forbids_restart(self) -> bool {
         matches!(self, Self::CertificateUnusable | Self::ImportRunning | Self::FilesMissing)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Problem {
-    pub code: Code,
-    pub text: String,
+    pub(crate) code: Code,
+    pub(crate) text: String,
 }
 
 impl Problem {
@@ -125,7 +125,7 @@ impl Problem {
         }
     }
 
-    pub fn is_critical(&self) -> bool {
+    pub(crate) fn is_critical(&self) -> bool {
         self.severity() == Severity::Critical
     }
 
@@ -137,7 +137,7 @@ impl Problem {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Problems(Vec<Problem>);
+pub(crate) struct Problems(Vec<Problem>);
 
 impl FromIterator<Problem> for Problems {
     fn from_iter<I: IntoIterator<Item = Problem>>(problems: I) -> Self {
@@ -152,15 +152,15 @@ impl FromIterator<Problem> for Problems {
 }
 
 impl Problems {
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         !self.0.iter().any(Problem::is_critical)
     }
 
-    pub fn verdict(&self) -> &'static str {
+    pub(crate) fn verdict(&self) -> &'static str {
         if self.is_healthy() { "healthy" } else { "DEGRADED" }
     }
 
-    pub fn counts(&self) -> impl Iterator<Item = (Code, usize)> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (Code, usize)> {
         Code::ALL.iter().map(|&code| (code, self.0.iter().filter(|it| it.code == code).count()))
     }
 
@@ -169,12 +169,12 @@ impl Problems {
         self.0.iter().find(|it| it.code == code).map_or(code.severity(), Problem::severity)
     }
 
-    pub fn lines(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.severity().name(), it.code.name()))
     }
 
     /// Adds the verdict and the list to a JSON object. Its field `problems` is empty exactly if the verdict is healthy.
-    pub fn added_to(&self, mut status: Value) -> Value {
+    pub(crate) fn added_to(&self, mut status: Value) -> Value {
         status["healthy"] = self.is_healthy().into();
         status["problems"] = self.0.iter().filter(|it| it.is_critical()).map(|it| it.text.as_str()).collect();
         status["problem_list"] = self.0.iter().map(Problem::to_json).collect();

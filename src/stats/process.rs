@@ -12,37 +12,37 @@ const RATE_SAMPLES: usize = 16;
 /// Counters since start or `CONFIG RESETSTAT`.
 #[derive(Default)]
 pub struct Stats {
-    pub connections: AtomicU64,
+    pub(crate) connections: AtomicU64,
     /// Connections rejected by `maxclients` or protected mode.
-    pub rejected_connections: AtomicU64,
-    pub commands: StripedCounter,
-    pub bytes_in: StripedCounter,
-    pub bytes_out: StripedCounter,
+    pub(crate) rejected_connections: AtomicU64,
+    pub(crate) commands: StripedCounter,
+    pub(crate) bytes_in: StripedCounter,
+    pub(crate) bytes_out: StripedCounter,
     /// Reads from sockets.
-    pub reads: StripedCounter,
+    pub(crate) reads: StripedCounter,
     /// Writes to sockets.
-    pub writes: StripedCounter,
+    pub(crate) writes: StripedCounter,
     /// Clients closed because their replies or push messages exceeded the output buffer limit.
-    pub output_limit_disconnections: AtomicU64,
+    pub(crate) output_limit_disconnections: AtomicU64,
     /// Clients closed because of `maxmemory-clients`.
-    pub evicted_clients: AtomicU64,
+    pub(crate) evicted_clients: AtomicU64,
     /// Clients closed because their buffered input exceeded the query buffer limit.
-    pub query_limit_disconnections: AtomicU64,
-    pub auth_failures: AtomicU64,
-    pub denied_commands: AtomicU64,
-    pub denied_keys: AtomicU64,
-    pub denied_channels: AtomicU64,
-    pub denied_databases: AtomicU64,
+    pub(crate) query_limit_disconnections: AtomicU64,
+    pub(crate) auth_failures: AtomicU64,
+    pub(crate) denied_commands: AtomicU64,
+    pub(crate) denied_keys: AtomicU64,
+    pub(crate) denied_channels: AtomicU64,
+    pub(crate) denied_databases: AtomicU64,
     /// Largest `used_memory` seen, in bytes.
-    pub peak_memory: AtomicU64,
+    pub(crate) peak_memory: AtomicU64,
     rates: Mutex<[Rate; 3]>,
     /// Rate-limits log messages about unauthenticated clients and HTTP requests.
-    pub strangers: Seldom,
+    pub(crate) strangers: Seldom,
 }
 
 /// Limits a log message to one per minute, so that clients who can trigger it cannot fill the disk.
 #[derive(Default)]
-pub struct Seldom {
+pub(crate) struct Seldom {
     /// When the message may be logged again, in ms since the Unix epoch.
     next_ms: AtomicI64,
     unsaid: AtomicU64,
@@ -52,7 +52,7 @@ impl Seldom {
     const MINUTE_MS: i64 = 60_000;
 
     /// If the message may be logged now, returns how often it was suppressed since the last time.
-    pub fn say(&self, now_ms: i64) -> Option<u64> {
+    pub(crate) fn say(&self, now_ms: i64) -> Option<u64> {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
         let later = now_ms + Self::MINUTE_MS;
         // A clock that has gone back must not suppress the message for long.
@@ -90,7 +90,7 @@ impl Rate {
 
 impl Stats {
     /// Takes a sample of the rates; called ten times a second.
-    pub fn sample_rates(&self, now_ms: i64) {
+    pub(crate) fn sample_rates(&self, now_ms: i64) {
         let values = [self.commands.sum(), self.bytes_in.sum(), self.bytes_out.sum()];
         let mut rates = self.rates.lock();
         for (rate, value) in rates.iter_mut().zip(values) {
@@ -99,12 +99,12 @@ impl Stats {
     }
 
     /// Returns commands, bytes received and bytes sent per second, averaged over the last samples.
-    pub fn rates(&self) -> [u64; 3] {
+    pub(crate) fn rates(&self) -> [u64; 3] {
         self.rates.lock().map(|rate| rate.per_second())
     }
 
     /// Implements `CONFIG RESETSTAT`.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         for counter in [
             &self.connections,
             &self.rejected_connections,

@@ -12,7 +12,7 @@ use crate::command::CommandSpec;
 use crate::types::{Db, ShardId};
 
 /// Callbacks for the actions of scripts. May be called while the script's store is locked.
-pub trait ScriptObserver: Send + Sync {
+pub(crate) trait ScriptObserver: Send + Sync {
     fn executed(&self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]);
 
     /// Called when a script's user lacks a permission.
@@ -24,23 +24,23 @@ pub trait ScriptObserver: Send + Sync {
 }
 
 /// A script that has been running for several milliseconds.
-pub struct LongScript {
+pub(crate) struct LongScript {
     /// `None` for a cross-shard script, which blocks only the keys that it has locked.
-    pub shard: Option<ShardId>,
+    pub(crate) shard: Option<ShardId>,
     /// The approximate start time.
-    pub begun: Instant,
+    pub(crate) begun: Instant,
     /// A prefix of the script's request.
-    pub request: Vec<Vec<u8>>,
-    pub is_function: bool,
+    pub(crate) request: Vec<Vec<u8>>,
+    pub(crate) is_function: bool,
     /// Whether the script runs from the log. It must then end at the same step on all replicas, so it cannot be killed.
-    pub is_logged: bool,
+    pub(crate) is_logged: bool,
     /// SCRIPT KILL or FUNCTION KILL has asked the script to stop.
-    pub is_killed: AtomicBool,
+    pub(crate) is_killed: AtomicBool,
 }
 
 /// The outcome of SCRIPT KILL or FUNCTION KILL. Among several nodes' outcomes, the greatest wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, crate::codec::Encode, crate::codec::Decode)]
-pub enum Kill {
+pub(crate) enum Kill {
     /// There is no long-running script.
     NotBusy,
     /// All long-running scripts run from the log, so none can be killed.
@@ -52,26 +52,26 @@ pub enum Kill {
 }
 
 #[derive(Default)]
-pub struct RunningScripts {
+pub(crate) struct RunningScripts {
     count: AtomicUsize,
     long: Mutex<Vec<Arc<LongScript>>>,
     /// Set once the server exists.
-    pub observer: OnceLock<Box<dyn ScriptObserver>>,
+    pub(crate) observer: OnceLock<Box<dyn ScriptObserver>>,
 }
 
 impl RunningScripts {
     #[inline]
-    pub fn any_long(&self) -> bool {
+    pub(crate) fn any_long(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
     /// Returns the long-running scripts, in the order in which they became long-running.
-    pub fn long(&self) -> Vec<Arc<LongScript>> {
+    pub(crate) fn long(&self) -> Vec<Arc<LongScript>> {
         self.long.lock().clone()
     }
 
     /// Kills the first long-running function if `is_function`, or else the first such script. Skips logged ones.
-    pub fn kill(&self, is_function: bool) -> Kill {
+    pub(crate) fn kill(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         for script in self.long.lock().iter() {
             if !script.is_logged && script.is_function == is_function {
@@ -83,12 +83,12 @@ impl RunningScripts {
         outcome
     }
 
-    pub fn begin(&self, script: &Arc<LongScript>) {
+    pub(crate) fn begin(&self, script: &Arc<LongScript>) {
         self.long.lock().push(Arc::clone(script));
         self.count.fetch_add(1, Relaxed);
     }
 
-    pub fn end(&self, script: &Arc<LongScript>) {
+    pub(crate) fn end(&self, script: &Arc<LongScript>) {
         self.long.lock().retain(|other| !Arc::ptr_eq(other, script));
         self.count.fetch_sub(1, Relaxed);
     }

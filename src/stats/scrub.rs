@@ -15,7 +15,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 
 /// A kind of problem that lasts until the scrub sees it resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Topic {
+pub(crate) enum Topic {
     /// A snapshot file is corrupt and has not been replaced yet.
     Snapshot,
     /// Replicas differ, and no majority agrees.
@@ -23,37 +23,37 @@ pub enum Topic {
 }
 
 #[derive(Default)]
-pub struct ScrubStats {
+pub(crate) struct ScrubStats {
     /// `SCRUB` has requested a pass that has not begun.
-    pub is_requested: AtomicBool,
-    pub is_running: AtomicBool,
-    pub passes: AtomicU64,
+    pub(crate) is_requested: AtomicBool,
+    pub(crate) is_running: AtomicBool,
+    pub(crate) passes: AtomicU64,
     /// When the last pass ended, in ms since the Unix epoch; 0 before the first.
-    pub last_pass_ms: AtomicI64,
+    pub(crate) last_pass_ms: AtomicI64,
     /// Comparisons that covered all slots on all replicas of a shard.
-    pub comparisons: AtomicU64,
+    pub(crate) comparisons: AtomicU64,
     /// Comparisons of a shard's replicas that missed a replica or ended early.
-    pub incomplete_comparisons: AtomicU64,
+    pub(crate) incomplete_comparisons: AtomicU64,
     /// Corrupt files and diverged replicas found on this node, by the scrub or by any other read.
-    pub findings: AtomicU64,
+    pub(crate) findings: AtomicU64,
     last_finding: Mutex<String>,
     problems: Mutex<VecMap<(ShardId, Topic), String>>,
     throttle: Mutex<Throttle>,
 }
 
 impl ScrubStats {
-    pub fn note_finding(&self, text: &str) {
+    pub(crate) fn note_finding(&self, text: &str) {
         text.clone_into(&mut self.last_finding.lock());
         self.findings.fetch_add(1, Relaxed);
     }
 
     /// Returns the latest finding, or an empty string.
-    pub fn last_finding(&self) -> String {
+    pub(crate) fn last_finding(&self) -> String {
         self.last_finding.lock().clone()
     }
 
     /// Raises a problem, or clears it with `None`.
-    pub fn set_problem(&self, shard: ShardId, topic: Topic, text: Option<String>) {
+    pub(crate) fn set_problem(&self, shard: ShardId, topic: Topic, text: Option<String>) {
         let Some(text) = text else {
             self.problems.lock().remove(&(shard, topic));
             return;
@@ -64,33 +64,33 @@ impl ScrubStats {
         }
     }
 
-    pub fn has_problem(&self, shard: ShardId, topic: Topic) -> bool {
+    pub(crate) fn has_problem(&self, shard: ShardId, topic: Topic) -> bool {
         self.problems.lock().contains_key(&(shard, topic))
     }
 
     /// Removes the problems of shards for which `is_here` is false.
-    pub fn retain_problems(&self, is_here: impl Fn(ShardId) -> bool) {
+    pub(crate) fn retain_problems(&self, is_here: impl Fn(ShardId) -> bool) {
         self.problems.lock().retain(|(shard, _), _| is_here(*shard));
     }
 
-    pub fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         self.problems.lock().values().cloned().collect()
     }
 
     /// Changes the rate limit, even for readers that are already waiting.
-    pub fn set_rate(&self, bytes_per_second: u64) {
+    pub(crate) fn set_rate(&self, bytes_per_second: u64) {
         let mut throttle = self.throttle.lock();
         throttle.advance(clock::instant());
         throttle.bytes_per_second = bytes_per_second;
     }
 
     /// Returns the bytes that the scrub has read since the process started.
-    pub fn bytes_read(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         self.throttle.lock().charged
     }
 
     /// Counts bytes that were read, and sleeps until the rate limit allows them. Returns false if cancelled meanwhile.
-    pub fn pace(&self, bytes: usize, is_cancelled: impl Fn() -> bool) -> bool {
+    pub(crate) fn pace(&self, bytes: usize, is_cancelled: impl Fn() -> bool) -> bool {
         let ticket = self.throttle.lock().charge(bytes as u64, clock::instant());
         while !is_cancelled() {
             let Some(wait) = self.throttle.lock().wait_for(ticket, clock::instant()) else { return true };

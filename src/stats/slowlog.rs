@@ -2,22 +2,22 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use super::command_log::Origin;
+pub(crate) use super::command_log::Origin;
 use super::command_log::{CommandLog, LogKind};
 use super::latency::LatencyMonitor;
 use crate::clock;
 use crate::command::{CommandSpec, Flags};
 
-pub struct SlowLog {
+pub(crate) struct SlowLog {
     /// The lower of the slow log's and the latency monitor's thresholds. Faster commands are ignored.
     watched_nanos: AtomicU64,
     /// `latency-monitor-threshold`; 0 turns the monitor off.
     monitor_millis: AtomicU64,
-    pub latency: LatencyMonitor,
+    pub(crate) latency: LatencyMonitor,
     /// Slow commands, with their execution time in microseconds.
-    pub executions: CommandLog,
+    pub(crate) executions: CommandLog,
     /// The first command of each log entry or batch of reads that waited long, with the wait in microseconds.
-    pub waits: CommandLog,
+    pub(crate) waits: CommandLog,
 }
 
 impl Default for SlowLog {
@@ -34,7 +34,7 @@ impl Default for SlowLog {
 
 impl SlowLog {
     /// Applies `slowlog-log-slower-than`, `slowlog-max-len` and `latency-monitor-threshold`.
-    pub fn configure(&self, threshold_micros: i64, length_max: u64, monitor_millis: u64) {
+    pub(crate) fn configure(&self, threshold_micros: i64, length_max: u64, monitor_millis: u64) {
         self.executions.configure(threshold_micros, length_max);
         self.waits.configure(threshold_micros, length_max);
         self.monitor_millis.store(monitor_millis, Ordering::Relaxed);
@@ -45,7 +45,7 @@ impl SlowLog {
 
     /// Records a command if it was slow.
     #[inline]
-    pub fn observe(&self, spec: &CommandSpec, nanos: u64, args: &[&[u8]], origin: impl FnOnce() -> Origin) {
+    pub(crate) fn observe(&self, spec: &CommandSpec, nanos: u64, args: &[&[u8]], origin: impl FnOnce() -> Origin) {
         if nanos >= self.watched_nanos.load(Ordering::Relaxed) {
             self.note(spec, nanos, args, origin());
         }
@@ -60,7 +60,7 @@ impl SlowLog {
     }
 
     /// Reports an event to the latency monitor if it reaches the threshold.
-    pub fn monitor(&self, event: &'static str, nanos: u64) {
+    pub(crate) fn monitor(&self, event: &'static str, nanos: u64) {
         let (monitor_millis, millis) = (self.monitor_millis.load(Ordering::Relaxed), nanos / 1_000_000);
         if monitor_millis > 0 && millis >= monitor_millis {
             self.latency.note(event, clock::wall().0 / 1000, millis);

@@ -22,19 +22,19 @@ struct Stripe(AtomicU64);
 
 /// A counter that is incremented often and read rarely.
 #[derive(Default)]
-pub struct StripedCounter(Box<[Stripe; STRIPES]>);
+pub(crate) struct StripedCounter(Box<[Stripe; STRIPES]>);
 
 impl StripedCounter {
     #[inline]
-    pub fn add(&self, amount: u64) {
+    pub(crate) fn add(&self, amount: u64) {
         self.0[own_stripe()].0.fetch_add(amount, Relaxed);
     }
 
-    pub fn sum(&self) -> u64 {
+    pub(crate) fn sum(&self) -> u64 {
         self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(Relaxed)))
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.iter().for_each(|stripe| stripe.0.store(0, Relaxed));
     }
 }

@@ -19,13 +19,13 @@ const SLOTS: u8 = 2;
 const HOT_KEYS: u8 = 4;
 
 #[derive(Default)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     /// A bit for each observer that is on.
     watchers: AtomicU8,
     /// Commands with large requests. An entry's amount is the request's size in bytes.
-    pub large_requests: CommandLog,
+    pub(crate) large_requests: CommandLog,
     /// Commands with large replies. An entry's amount is the reply's size in bytes.
-    pub large_replies: CommandLog,
+    pub(crate) large_replies: CommandLog,
     slots: OnceLock<Box<[[AtomicU64; 3]]>>,
     hot_keys: Mutex<Option<HotKeys>>,
 }
@@ -33,12 +33,12 @@ pub struct Traffic {
 impl Traffic {
     /// Returns whether commands must be passed to `note`.
     #[inline]
-    pub fn is_watched(&self) -> bool {
+    pub(crate) fn is_watched(&self) -> bool {
         self.watchers.load(Relaxed) != 0
     }
 
     /// Applies `cluster-slot-stats-enabled` and the thresholds of the two logs.
-    pub fn configure(&self, counts_slots: bool) {
+    pub(crate) fn configure(&self, counts_slots: bool) {
         self.switch(LARGE, self.large_requests.takes(u64::MAX) || self.large_replies.takes(u64::MAX));
         self.switch(SLOTS, counts_slots);
     }
@@ -53,7 +53,7 @@ impl Traffic {
 
     /// Reports an executed command to the observers. Its cost is split evenly among its keys.
     #[cold]
-    pub fn note(
+    pub(crate) fn note(
         &self,
         spec: &CommandSpec,
         args: &[&[u8]],
@@ -91,7 +91,7 @@ impl Traffic {
     }
 
     /// Returns a slot's execution time in microseconds, request bytes and reply bytes.
-    pub fn load_of(&self, slot: Slot) -> [u64; 3] {
+    pub(crate) fn load_of(&self, slot: Slot) -> [u64; 3] {
         let Some(slots) = self.slots.get() else { return [0; 3] };
         let [nanos, bytes_in, bytes_out] = slots[usize::from(slot.0)].each_ref().map(|counter| counter.load(Relaxed));
         [nanos / 1000, bytes_in, bytes_out]
@@ -102,7 +102,7 @@ impl Traffic {
     }
 
     /// Runs `work` on the hot key tracking, after stopping it if its duration has passed.
-    pub fn with_hot_keys<T>(&self, work: impl FnOnce(&mut Option<HotKeys>) -> T) -> T {
+    pub(crate) fn with_hot_keys<T>(&self, work: impl FnOnce(&mut Option<HotKeys>) -> T) -> T {
         let mut tracking = self.hot_keys.lock();
         tracking.iter_mut().for_each(HotKeys::stop_if_due);
         let done = work(&mut tracking);

@@ -6,7 +6,7 @@ use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub(crate) enum Wait {
     /// Other commands held the store's lock.
     Lock,
     /// A read waited for a read index from the leader or a quorum, and for the entries up to it.
@@ -20,10 +20,10 @@ pub enum Wait {
 }
 
 impl Wait {
-    pub const ALL: [Self; 5] = [Self::Lock, Self::ReadBarrier, Self::Queue, Self::Log, Self::Quorum];
+    pub(crate) const ALL: [Self; 5] = [Self::Lock, Self::ReadBarrier, Self::Queue, Self::Log, Self::Quorum];
 
     /// Returns the event's name in LATENCY.
-    pub fn event(self) -> &'static str {
+    pub(crate) fn event(self) -> &'static str {
         match self {
             Self::Lock => "wait-lock",
             Self::ReadBarrier => "wait-read-barrier",
@@ -34,17 +34,17 @@ impl Wait {
     }
 
     /// Returns the name used in SLOWLOG WAITS and in the metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.event().trim_start_matches("wait-")
     }
 }
 
 /// The waits of one log entry or batch of reads. Zero means that a wait did not happen.
 #[derive(Clone, Debug, Default)]
-pub struct Waited([Duration; Wait::ALL.len()]);
+pub(crate) struct Waited([Duration; Wait::ALL.len()]);
 
 impl Waited {
-    pub fn total(&self) -> Duration {
+    pub(crate) fn total(&self) -> Duration {
         self.0.iter().sum()
     }
 }

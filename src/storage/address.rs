@@ -14,13 +14,13 @@ pub struct Address<'a> {
 
 impl<'a> Address<'a> {
     #[must_use]
-    pub fn touching(self, touch: bool) -> Self {
+    pub(crate) fn touching(self, touch: bool) -> Self {
         Self { touch, ..self }
     }
 
     /// Like `new`, but reuses the slot in `known` if `known` holds the very same slice as `key` (compared by pointer).
     #[inline]
-    pub fn with_known(db: Db, key: &'a [u8], known: Option<(&[u8], Slot)>) -> Self {
+    pub(crate) fn with_known(db: Db, key: &'a [u8], known: Option<(&[u8], Slot)>) -> Self {
         match known {
             Some((other, slot)) if std::ptr::eq(other, key) => Self { db, slot, key, touch: false },
             _ => Self::new(db, key),
@@ -47,7 +47,7 @@ impl<'a> Address<'a> {
 /// A lookup that a command is about to make, for prefetching.
 #[derive(Clone, Copy, Debug)]
 pub struct LookUp<'a> {
-    pub at: Address<'a>,
+    pub(crate) at: Address<'a>,
     /// A field or member within the key's value.
-    pub member: Option<&'a [u8]>,
+    pub(crate) member: Option<&'a [u8]>,
 }

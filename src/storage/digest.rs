@@ -227,14 +227,14 @@ pub(super) fn fold_value(
 
 /// Returns the digest of the keys in `slots` that are live at `now`, even in slots that the shard does not own; zero if
 /// there are none. May fail if a value is only partly loaded.
-pub fn digest_slots(store: &Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Digest> {
+pub(crate) fn digest_slots(store: &Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     store.for_each_key_in(slots, &mut |engine, at| fold_key(&mut all, engine, at, now))?;
     Ok(all)
 }
 
 /// Returns the digest of all visible keys of a shard that are live at `now` (`DEBUG DIGEST`); zero if there are none.
-pub fn digest_store(store: &Store, now: UnixMs) -> StorageResult<Digest> {
+pub(crate) fn digest_store(store: &Store, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     for (_, engine) in store.engines() {
         for db in (0..=u16::MAX).map(Db).filter(|&db| engine.len(db) > 0) {

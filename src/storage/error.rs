@@ -39,7 +39,7 @@ impl From<DecodeError> for StorageError {
 
 impl StorageError {
     /// Returns whether every replica gets the same error at the same log entry.
-    pub fn is_deterministic(&self) -> bool {
+    pub(crate) fn is_deterministic(&self) -> bool {
         match self {
             Self::WrongType => true,
             Self::Lsm(_) | Self::BTree(_) | Self::Io(_) | Self::Corrupt { .. } | Self::TooNew { .. } => false,
@@ -48,7 +48,7 @@ impl StorageError {
 
     /// Returns whether the store's files are corrupt or missing, so that a retry cannot help. False for a lack of
     /// memory, disk space or file descriptors, and for files that are already open.
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         use heed::MdbError;
         match self {
             Self::Corrupt { .. } => true,
@@ -72,7 +72,7 @@ impl StorageError {
     }
 
     /// Returns whether freeing disk space would resolve the error.
-    pub fn is_storage_full(&self) -> bool {
+    pub(crate) fn is_storage_full(&self) -> bool {
         match self {
             Self::Io(error) | Self::BTree(heed::Error::Io(error)) => disk::is_full(error.kind()),
             // RocksDB reports the OS error only in the message text.

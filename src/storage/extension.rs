@@ -11,7 +11,7 @@ use crate::types::{EXTENSIONS, UnixMs};
 pub(super) const NOTED_EDITS_MAX: usize = 32;
 
 /// The size assumed for a page in estimates.
-pub const NOMINAL_PAGE_BYTES: u64 = 512;
+pub(crate) const NOMINAL_PAGE_BYTES: u64 = 512;
 
 pub trait Pages {
     /// Passes the page to `found`, if it exists.

@@ -38,7 +38,7 @@ impl Object {
     }
 
     /// Converts the absolute times inside the value: the expiries of fields, and the times of consumer groups.
-    pub fn convert_times(&mut self, convert: &dyn Fn(UnixMs) -> UnixMs) {
+    pub(crate) fn convert_times(&mut self, convert: &dyn Fn(UnixMs) -> UnixMs) {
         match self {
             Self::ExpiringHash(fields) => fields.iter_mut().for_each(|it| it.expires_at = it.expires_at.map(convert)),
             Self::Stream(stream) => stream.convert_times(convert),
@@ -47,14 +47,14 @@ impl Object {
     }
 
     /// Returns the length of the longest string in the value. An extension's encoded head and pages count as strings.
-    pub fn longest_string_bytes(&self) -> usize {
+    pub(crate) fn longest_string_bytes(&self) -> usize {
         let mut longest = 0;
         self.each_string(|string| longest = longest.max(string.len()));
         longest
     }
 
     /// Returns an engine-independent size estimate: all string lengths, plus a fixed cost per string and pending entry.
-    pub fn nominal_bytes(&self) -> usize {
+    pub(crate) fn nominal_bytes(&self) -> usize {
         const BYTES_PER_STRING: usize = 16;
         let mut bytes = 0;
         self.each_string(|string| bytes += BYTES_PER_STRING + string.len());

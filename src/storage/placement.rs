@@ -16,7 +16,7 @@
 
 use std::sync::Arc;
 
-pub use super::rows::Position;
+pub(crate) use super::rows::Position;
 use super::rows::{POSITION_COUNT, position_of};
 use super::{EngineKind, KeyspaceRules, StorageError, StorageResult};
 use crate::codec::Reader;
@@ -24,21 +24,21 @@ use crate::types::slot::slot_of;
 use crate::types::{Db, Slot};
 
 /// Returns the fraction of all positions that are below `position`, from 0 to 1.
-pub fn share_below(position: Position) -> f64 {
+pub(crate) fn share_below(position: Position) -> f64 {
     position as f64 / POSITION_COUNT as f64
 }
 
 /// Returns the position of a key, which consists of its slot and its hash.
-pub fn position(key: &[u8]) -> Position {
+pub(crate) fn position(key: &[u8]) -> Position {
     position_of(slot_of(key), key)
 }
 
-pub fn slot_at(position: Position) -> Slot {
+pub(crate) fn slot_at(position: Position) -> Slot {
     Slot((position >> 32) as u16)
 }
 
 #[derive(Clone, Debug)]
-pub struct Placement {
+pub(crate) struct Placement {
     rules: Arc<KeyspaceRules>,
     change: Option<Box<Change>>,
 }
@@ -51,12 +51,12 @@ struct Change {
 }
 
 impl Placement {
-    pub fn new(rules: Arc<KeyspaceRules>) -> Self {
+    pub(crate) fn new(rules: Arc<KeyspaceRules>) -> Self {
         Self { rules, change: None }
     }
 
     #[inline]
-    pub fn engine_for(&self, db: Db, key: &[u8]) -> EngineKind {
+    pub(crate) fn engine_for(&self, db: Db, key: &[u8]) -> EngineKind {
         match &self.change {
             None => self.rules.engine_for(db, key),
             Some(change) => self.engine_in_change(change, db, key),
@@ -70,21 +70,21 @@ impl Placement {
     }
 
     /// Returns the list of keyspaces in effect, followed during a change by the new list.
-    pub fn lists(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
+    pub(crate) fn lists(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
         std::iter::once(&self.rules).chain(self.change.as_ref().map(|change| &change.to))
     }
 
     /// Returns whether the current list of keyspaces, or the one being changed to, uses this engine.
-    pub fn uses(&self, engine: EngineKind) -> bool {
+    pub(crate) fn uses(&self, engine: EngineKind) -> bool {
         self.lists().any(|rules| rules.uses(engine))
     }
 
-    pub fn engines_of(&self, db: Db) -> impl Iterator<Item = EngineKind> + '_ {
+    pub(crate) fn engines_of(&self, db: Db) -> impl Iterator<Item = EngineKind> + '_ {
         EngineKind::ALL.into_iter().filter(move |&engine| self.lists().any(|rules| rules.can_hold(db, engine)))
     }
 
     /// Returns whether an engine can hold keys of `db` that start with `prefix`.
-    pub fn may_hold(&self, db: Db, prefix: &[u8], engine: EngineKind) -> bool {
+    pub(crate) fn may_hold(&self, db: Db, prefix: &[u8], engine: EngineKind) -> bool {
         let longer = |rules: &Arc<KeyspaceRules>| {
             rules.rules().iter().any(|rule| rule.db == db && rule.engine == engine && rule.prefix.starts_with(prefix))
         };
@@ -92,7 +92,7 @@ impl Placement {
     }
 
     /// Returns the new list and the position reached, if a change is in progress.
-    pub fn change(&self) -> Option<(&Arc<KeyspaceRules>, Position)> {
+    pub(crate) fn change(&self) -> Option<(&Arc<KeyspaceRules>, Position)> {
         self.change.as_ref().map(|change| (&change.to, change.reached))
     }
 
@@ -115,7 +115,7 @@ impl Placement {
         true
     }
 
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.rules.encode(out);
         out.push(u8::from(self.change.is_some()));
         if let Some(change) = &self.change {
@@ -124,7 +124,7 @@ impl Placement {
         }
     }
 
-    pub fn decode(bytes: &[u8]) -> StorageResult<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> StorageResult<Self> {
         let mut reader = Reader::new(bytes, "placement of keys");
         let rules = Arc::new(KeyspaceRules::read(&mut reader)?);
         let change = match reader.u8()? {
@@ -144,52 +144,52 @@ impl Placement {
 
 /// The lists of keyspaces that may be in effect on a shard or a node. Used to plan commands without locking the store.
 #[derive(Clone, Debug)]
-pub struct KeyspaceLists(Vec<Arc<KeyspaceRules>>);
+pub(crate) struct KeyspaceLists(Vec<Arc<KeyspaceRules>>);
 
 impl KeyspaceLists {
-    pub fn of(placement: &Placement) -> Self {
+    pub(crate) fn of(placement: &Placement) -> Self {
         Self(placement.lists().cloned().collect())
     }
 
-    pub fn new(lists: Vec<Arc<KeyspaceRules>>) -> Self {
+    pub(crate) fn new(lists: Vec<Arc<KeyspaceRules>>) -> Self {
         Self(lists)
     }
 
     /// Iterates over the lists. A shard's come oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
         self.0.iter()
     }
 
     /// Returns whether all keys are in one engine.
-    pub fn single_engine(&self) -> bool {
+    pub(crate) fn single_engine(&self) -> bool {
         self.0.iter().all(|rules| rules.single_engine() && rules.default_engine() == self.0[0].default_engine())
     }
 
     /// Returns the engines that may hold a key.
-    pub fn engines_for(&self, db: Db, key: &[u8]) -> EngineSet {
+    pub(crate) fn engines_for(&self, db: Db, key: &[u8]) -> EngineSet {
         self.0.iter().fold(EngineSet::default(), |set, rules| set.with(rules.engine_for(db, key)))
     }
 
-    pub fn engines_of(&self, db: Db) -> EngineSet {
+    pub(crate) fn engines_of(&self, db: Db) -> EngineSet {
         self.0.iter().flat_map(|rules| rules.engines_of(db)).fold(EngineSet::default(), EngineSet::with)
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EngineSet(u8);
+pub(crate) struct EngineSet(u8);
 
 impl EngineSet {
     #[must_use]
-    pub fn with(self, engine: EngineKind) -> Self {
+    pub(crate) fn with(self, engine: EngineKind) -> Self {
         Self(self.0 | 1 << engine as u8)
     }
 
     #[must_use]
-    pub fn or(self, other: Self) -> Self {
+    pub(crate) fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    pub fn are_several(self) -> bool {
+    pub(crate) fn are_several(self) -> bool {
         self.0.count_ones() > 1
     }
 }

@@ -36,7 +36,7 @@ impl EngineKind {
     }
 
     /// Returns the slot at which a scan of this engine resumes for `cursor`.
-    pub fn slot_of_cursor(self, cursor: ScanCursor) -> Slot {
+    pub(crate) fn slot_of_cursor(self, cursor: ScanCursor) -> Slot {
         let slot = match self {
             Self::Hash => cursor.0 & u64::from(SLOT_COUNT - 1),
             Self::Lsm | Self::BTree => cursor.0.saturating_sub(1) >> 32 & u64::from(SLOT_COUNT - 1),
@@ -45,13 +45,13 @@ impl EngineKind {
     }
 
     /// Returns the cursor that resumes a scan of a row engine at `position`.
-    pub fn cursor_at_position(self, position: Position) -> ScanCursor {
+    pub(crate) fn cursor_at_position(self, position: Position) -> ScanCursor {
         assert!(self != Self::Hash, "the hash engine is not in the order of positions");
         ScanCursor(position + 1)
     }
 
     /// Returns the cursor that resumes a scan of this engine at the start of `slot`.
-    pub fn cursor_at(self, slot: Slot) -> ScanCursor {
+    pub(crate) fn cursor_at(self, slot: Slot) -> ScanCursor {
         match self {
             Self::Hash => ScanCursor(u64::from(slot.0)),
             Self::Lsm | Self::BTree => ScanCursor((u64::from(slot.0) << 32) + 1),
@@ -119,18 +119,18 @@ impl KeyspaceRules {
     }
 
     /// Returns the rule with the longest matching prefix.
-    pub fn rule_for(&self, db: Db, key: &[u8]) -> Option<&KeyspaceRule> {
+    pub(crate) fn rule_for(&self, db: Db, key: &[u8]) -> Option<&KeyspaceRule> {
         self.index.longest(db, key).map(|position| &self.rules[position])
     }
 
     #[inline]
-    pub fn has_read_policies(&self) -> bool {
+    pub(crate) fn has_read_policies(&self) -> bool {
         self.has_read_policies
     }
 
     /// Returns the keyspaces whose memory use is counted separately, longest prefix first: all in-memory keyspaces if
     /// any rule has a memory limit or policy, otherwise none.
-    pub fn metered(&self) -> Vec<MeteredKeyspace> {
+    pub(crate) fn metered(&self) -> Vec<MeteredKeyspace> {
         let is_needed = self.rules.iter().any(|rule| rule.memory != KeyspaceLimit::default());
         let in_memory = self.rules.iter().filter(|rule| is_needed && rule.engine == EngineKind::Hash).cloned();
         let mut metered: Vec<_> = in_memory
@@ -157,25 +157,25 @@ impl KeyspaceRules {
     }
 
     /// Returns whether any rule or the default names the engine.
-    pub fn uses(&self, engine: EngineKind) -> bool {
+    pub(crate) fn uses(&self, engine: EngineKind) -> bool {
         self.default == engine || self.named.range((engine, Db(0))..).next().is_some_and(|first| first.0 == engine)
     }
 
-    pub fn single_engine(&self) -> bool {
+    pub(crate) fn single_engine(&self) -> bool {
         EngineKind::ALL.into_iter().all(|engine| engine == self.default || !self.uses(engine))
     }
 
-    pub fn engines_of(&self, db: Db) -> impl Iterator<Item = EngineKind> + '_ {
+    pub(crate) fn engines_of(&self, db: Db) -> impl Iterator<Item = EngineKind> + '_ {
         EngineKind::ALL.into_iter().filter(move |&engine| self.can_hold(db, engine))
     }
 
-    pub fn can_hold(&self, db: Db, engine: EngineKind) -> bool {
+    pub(crate) fn can_hold(&self, db: Db, engine: EngineKind) -> bool {
         self.named.contains(&(engine, db)) || (engine == self.default && self.rule_for(db, b"").is_none())
     }
 
     /// Returns whether both rule lists have the same default engine, and assign the same prefixes to the same engines.
     /// Names, read policies and memory limits are ignored.
-    pub fn places_as(&self, other: &Self) -> bool {
+    pub(crate) fn places_as(&self, other: &Self) -> bool {
         let places = |rules: &Self| {
             let mut places: Vec<_> =
                 rules.rules.iter().map(|rule| (rule.db, rule.prefix.clone(), rule.engine)).collect();

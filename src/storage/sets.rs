@@ -4,7 +4,7 @@ use super::EncodingSettings;
 use crate::types::number::parse_i64;
 
 /// Called with a member; returns whether to continue.
-pub type VisitMember<'v> = dyn FnMut(&[u8]) -> bool + 'v;
+pub(crate) type VisitMember<'v> = dyn FnMut(&[u8]) -> bool + 'v;
 
 /// Redis's set encodings. A set only ever converts to a later variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum SetEncoding {
 }
 
 impl SetEncoding {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Intset => "intset",
             Self::Listpack => "listpack",
@@ -38,14 +38,14 @@ impl SetEncoding {
 
     /// Returns the initial encoding of a SINTERSTORE result. Redis collects the result in a listpack and converts it to
     /// an intset if possible.
-    pub fn of_intersection(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
+    pub(crate) fn of_intersection(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
         let is_intset = members.len() <= settings.set_max_intset_entries
             && members.iter().all(|member| parse_i64(member).is_some());
         if is_intset { Self::Intset } else { Self::Listpack }
     }
 
     /// Returns the encoding that results from adding these distinct members to an empty intset, one by one.
-    pub fn of_members(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
+    pub(crate) fn of_members(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
         let (mut encoding, mut longest) = (Self::Intset, 0);
         for (len, member) in members.iter().enumerate() {
             encoding = encoding.after_adding(member, len, || longest, settings);

@@ -19,10 +19,10 @@ const SAMPLED_ELEMENTS: usize = 16;
 
 /// A throttling callback. Receives the cost in bytes of the data just read, and `true` if it must not pause. An error
 /// cancels the digest.
-pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
+pub(crate) type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
 
 /// A point-in-time view of the keys of some slots, from which the digest is computed.
-pub struct SlotDigest {
+pub(crate) struct SlotDigest {
     slots: SlotSet,
     now: UnixMs,
     encoding: EncodingSettings,
@@ -35,7 +35,7 @@ pub struct SlotDigest {
 impl SlotDigest {
     /// Takes a view of the owned slots among `slots`, without copying their keys. The digest covers the keys that are
     /// live at `now`. Must be called between log entries.
-    pub fn begin(store: &mut Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Self> {
+    pub(crate) fn begin(store: &mut Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Self> {
         let slots = slots.intersection(store.owned());
         Ok(Self {
             rows: store.pin_rows()?,
@@ -49,7 +49,7 @@ impl SlotDigest {
 
     /// Reads the keys and returns their digest. Unless a collection exceeds `ELEMENTS_MAX`, the result equals that of
     /// [`digest_slots`](super::digest::digest_slots) at the time of [`begin`](Self::begin).
-    pub fn finish(self, with_store: &WithStore<'_>, pace: &mut Pace<'_>) -> StorageResult<Digest> {
+    pub(crate) fn finish(self, with_store: &WithStore<'_>, pace: &mut Pace<'_>) -> StorageResult<Digest> {
         let Self { slots, now, encoding, hash, rows, pins_pages } = self;
         let mut digest = Digest::default();
         for engine in rows {

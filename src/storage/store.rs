@@ -32,10 +32,10 @@ use crate::types::compaction::{Compaction, Step};
 use crate::types::{Db, UnixMs};
 
 pub use fork::Fork;
-pub use observer::Observer;
+pub(crate) use observer::Observer;
 pub use placing::Transfer;
-pub use portion::{Moving, Portion};
-pub use slot_image::{SlotImage, WithStore};
+pub(crate) use portion::{Moving, Portion};
+pub(crate) use slot_image::{SlotImage, WithStore};
 pub use space::Footprint;
 
 /// The keys that commands have accessed in a scratch store.
@@ -86,7 +86,7 @@ impl Store {
         }
     }
 
-    pub fn take_asked(&mut self) -> AccessedKeys {
+    pub(crate) fn take_asked(&mut self) -> AccessedKeys {
         self.asked.as_mut().map(|asked| std::mem::take(asked.get_mut())).unwrap_or_default()
     }
 
@@ -165,23 +165,23 @@ impl Store {
     }
 
     /// Returns whether the engine's files already include the entry being applied.
-    pub fn is_ahead(&self, kind: EngineKind) -> bool {
+    pub(crate) fn is_ahead(&self, kind: EngineKind) -> bool {
         self.ahead[kind as usize]
     }
 
     /// Like `is_ahead`, for the engine that holds a key.
-    pub fn is_ahead_for(&self, db: Db, key: &[u8]) -> bool {
+    pub(crate) fn is_ahead_for(&self, db: Db, key: &[u8]) -> bool {
         self.is_ahead(self.placement.engine_for(db, key))
     }
 
     /// Marks the start of a command; see [`Self::may_have_changed`].
     #[inline]
-    pub fn begin_command(&mut self) {
+    pub(crate) fn begin_command(&mut self) {
         self.is_changing = false;
     }
 
     /// Returns whether an engine was borrowed for writing since `begin_command`, so that data may have changed.
-    pub fn may_have_changed(&self) -> bool {
+    pub(crate) fn may_have_changed(&self) -> bool {
         self.is_changing
     }
 
@@ -212,19 +212,19 @@ impl Store {
     }
 
     /// Retries the writes that failed in [`Self::commit`].
-    pub fn retry(&mut self) -> StorageResult<()> {
+    pub(crate) fn retry(&mut self) -> StorageResult<()> {
         self.row_engines().try_for_each(RowEngine::retry)
     }
 
     /// Returns the highest log index that an engine's files included when they were opened or restored from a snapshot,
     /// or 0 once a later entry has begun. After a power loss, this index can lie beyond the *end* of the log. The log
     /// must then be filled with empty entries up to this index before it takes an entry that has an effect.
-    pub fn ahead_until(&self) -> u64 {
+    pub(crate) fn ahead_until(&self) -> u64 {
         self.ahead_until
     }
 
     /// Returns a bitmask of the row engines that can hold keys, with bits numbered like [`EngineKind::ALL`].
-    pub fn row_engine_bits(&self) -> u8 {
+    pub(crate) fn row_engine_bits(&self) -> u8 {
         let bit = |kind| u8::from(self.placement.uses(kind)) << kind as u8;
         bit(EngineKind::Lsm) | bit(EngineKind::BTree)
     }
@@ -234,7 +234,7 @@ impl Store {
     ///
     /// # Errors
     /// If an engine's files lack entries that the log no longer has.
-    pub fn check_reaches(&self, index: u64, bits: u8) -> StorageResult<()> {
+    pub(crate) fn check_reaches(&self, index: u64, bits: u8) -> StorageResult<()> {
         for (kind, engine) in self.engines() {
             let applied = engine.applied().unwrap_or(index);
             if bits & 1 << kind as u8 != 0 && applied < index {
@@ -250,7 +250,7 @@ impl Store {
     }
 
     /// Returns whether a sweep at `now` has an expired key or field to remove.
-    pub fn has_due(&self, now: UnixMs) -> bool {
+    pub(crate) fn has_due(&self, now: UnixMs) -> bool {
         let now = self.sweep_limit(now);
         self.engines().any(|(_, engine)| engine.has_due(now))
     }
@@ -260,13 +260,13 @@ impl Store {
     }
 
     /// Removes about `limit` rows of already deleted data from each row engine. Must be called between log entries.
-    pub fn sweep(&mut self, limit: usize) -> StorageResult<()> {
+    pub(crate) fn sweep(&mut self, limit: usize) -> StorageResult<()> {
         self.row_engines().try_for_each(|engine| engine.sweep(limit).map(|_removed| ()))
     }
 
     /// Takes a snapshot of each row engine in use, for copying to another replica, and returns it with the engine's
     /// index in [`EngineKind::ALL`]. Must be called between log entries.
-    pub fn freeze_rows(&mut self) -> StorageResult<Vec<(u8, Box<dyn FrozenRows>)>> {
+    pub(crate) fn freeze_rows(&mut self) -> StorageResult<Vec<(u8, Box<dyn FrozenRows>)>> {
         let mut frozen = Vec::new();
         for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
             if let Some(engine) = engine.as_mut().filter(|_| self.placement.uses(kind)) {
@@ -277,12 +277,12 @@ impl Store {
     }
 
     /// Returns read-only views of the row engines as of the last entry. Must be called between log entries.
-    pub fn pin_rows(&mut self) -> StorageResult<Vec<RowEngine>> {
+    pub(crate) fn pin_rows(&mut self) -> StorageResult<Vec<RowEngine>> {
         self.row_engines().map(RowEngine::pin).collect()
     }
 
     /// Returns the row engine at index `number` of [`EngineKind::ALL`], if it is open.
-    pub fn row_engine_mut(&mut self, number: u8) -> Option<&mut RowEngine> {
+    pub(crate) fn row_engine_mut(&mut self, number: u8) -> Option<&mut RowEngine> {
         match EngineKind::ALL.get(usize::from(number))? {
             EngineKind::Hash => None,
             EngineKind::Lsm => self.lsm.as_mut(),
@@ -294,11 +294,11 @@ impl Store {
         self.lsm.iter_mut().chain(self.btree.iter_mut())
     }
 
-    pub fn in_one_engine(&self, one: Address<'_>, other: Address<'_>) -> bool {
+    pub(crate) fn in_one_engine(&self, one: Address<'_>, other: Address<'_>) -> bool {
         self.placement.engine_for(one.db, one.key) == self.placement.engine_for(other.db, other.key)
     }
 
-    pub fn is_in_memory(&self, db: Db, key: &[u8]) -> bool {
+    pub(crate) fn is_in_memory(&self, db: Db, key: &[u8]) -> bool {
         self.placement.engine_for(db, key) == EngineKind::Hash
     }
 
@@ -332,7 +332,7 @@ impl Store {
 
     /// Loads the data for these lookups into the CPU caches. Only a hint.
     #[inline]
-    pub fn prefetch(&self, look_ups: &[LookUp<'_>]) {
+    pub(crate) fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         if let Some(lsm) = &self.lsm {
             lsm.prefetch(look_ups);
         }
@@ -342,7 +342,7 @@ impl Store {
     }
 
     /// Prefetches the first [`LOOK_AHEAD_COMMANDS_MAX`] keys. Does nothing for a single key.
-    pub fn prefetch_all<'k>(&self, db: Db, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn prefetch_all<'k>(&self, db: Db, keys: impl Iterator<Item = &'k [u8]>) {
         let look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
             keys.take(LOOK_AHEAD_COMMANDS_MAX).map(|key| LookUp { at: Address::new(db, key), member: None }).collect();
         if look_ups.len() > 1 {
@@ -351,7 +351,7 @@ impl Store {
     }
 
     /// Returns `None` if the engine is not open.
-    pub fn engine_of_kind(&self, kind: EngineKind) -> Option<&dyn Engine> {
+    pub(crate) fn engine_of_kind(&self, kind: EngineKind) -> Option<&dyn Engine> {
         match kind {
             EngineKind::Hash => Some(&self.hash),
             EngineKind::Lsm => self.lsm.as_ref().map(|engine| engine as &dyn Engine),
@@ -359,7 +359,7 @@ impl Store {
         }
     }
 
-    pub fn engine_of_kind_mut(&mut self, kind: EngineKind) -> Option<&mut dyn Engine> {
+    pub(crate) fn engine_of_kind_mut(&mut self, kind: EngineKind) -> Option<&mut dyn Engine> {
         self.is_changing = true;
         match kind {
             EngineKind::Hash => Some(&mut self.hash),
@@ -368,12 +368,12 @@ impl Store {
         }
     }
 
-    pub fn engines_of(&self, db: Db) -> impl Iterator<Item = (EngineKind, &dyn Engine)> {
+    pub(crate) fn engines_of(&self, db: Db) -> impl Iterator<Item = (EngineKind, &dyn Engine)> {
         self.placement.engines_of(db).filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }
 
     /// Returns the number of visible keys in a database, and how many of them have an expiry.
-    pub fn key_counts(&self, db: Db) -> (u64, u64) {
+    pub(crate) fn key_counts(&self, db: Db) -> (u64, u64) {
         let keys = self.engines_of(db).map(|(_, engine)| (engine.len(db), engine.expires(db)));
         keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
@@ -383,7 +383,7 @@ impl Store {
     }
 
     /// Calls `act` on every open engine, except those whose files already include the current entry.
-    pub fn for_each_engine(
+    pub(crate) fn for_each_engine(
         &mut self,
         mut act: impl FnMut(EngineKind, &mut dyn Engine) -> StorageResult<()>,
     ) -> StorageResult<()> {
@@ -399,16 +399,16 @@ impl Store {
         Ok(())
     }
 
-    pub fn hash_engine(&self) -> &HashEngine {
+    pub(crate) fn hash_engine(&self) -> &HashEngine {
         &self.hash
     }
 
     /// Runs one step of a [compaction](crate::types::compaction) of the hash engine.
-    pub fn compact_memory(&mut self, compaction: &mut Compaction) -> Step {
+    pub(crate) fn compact_memory(&mut self, compaction: &mut Compaction) -> Step {
         self.hash.compact(compaction)
     }
 
-    pub fn hash_engine_mut(&mut self) -> &mut HashEngine {
+    pub(crate) fn hash_engine_mut(&mut self) -> &mut HashEngine {
         self.is_changing = true;
         &mut self.hash
     }

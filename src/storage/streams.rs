@@ -12,19 +12,21 @@
 //! observe node boundaries. Every engine therefore tracks the nodes that Redis would have created ([`NodeMark`]), using
 //! the same thresholds, whether or not it packs entries itself.
 
-pub mod counters;
+pub(crate) mod counters;
 pub mod object;
 pub mod pending;
 mod producer_table;
 mod producers;
 pub(in crate::storage) mod tail;
 pub mod trim;
-pub mod weight;
+pub(crate) mod weight;
 
-pub use object::{StreamConsumer, StreamEntry, StreamGroup, StreamNode, StreamObject, StreamPending, StreamReleased};
+pub(crate) use object::{StreamConsumer, StreamGroup, StreamPending, StreamReleased};
+pub use object::{StreamEntry, StreamNode, StreamObject};
 pub use pending::{Holder, Pending};
 pub use producer_table::ProducerTable;
-pub use producers::{Message, Producer, ProducerLimits, Producers};
+pub use producers::{Message, ProducerLimits};
+pub(crate) use producers::{Producer, Producers};
 pub use trim::{Threshold, Trim};
 
 use super::{Address, StorageResult};
@@ -48,15 +50,15 @@ pub struct StreamHead {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeMark {
     /// ID of the first entry added to the node, which may since have been removed.
-    pub master: StreamId,
+    pub(crate) master: StreamId,
     /// ID of the last entry added to the node, which may since have been removed.
-    pub last: StreamId,
+    pub(crate) last: StreamId,
     /// Number of entries that have not been removed.
     pub live: u32,
     /// Number of entries ever added to the node.
     pub total: u32,
     /// The bytes that the node's listpack would take in Redis, without its live and deleted counts; see [`weight`].
-    pub weight: u32,
+    pub(crate) weight: u32,
 }
 
 /// Identifies a group within its stream. Never reused.

@@ -48,17 +48,17 @@ impl ScanCursor {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineUsage {
     /// Memory used by the engine's data structures and caches, as far as the engine tracks it.
-    pub memory_bytes: u64,
-    pub disk_bytes: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) disk_bytes: u64,
     /// An estimate of how much larger the files would be without compression.
-    pub compression_saved_bytes: u64,
+    pub(crate) compression_saved_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SlotUsage {
-    pub keys: u64,
+pub(crate) struct SlotUsage {
+    pub(crate) keys: u64,
     /// An estimate, covering both memory and disk.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl std::iter::Sum for SlotUsage {
@@ -68,7 +68,7 @@ impl std::iter::Sum for SlotUsage {
 }
 
 /// Called with a field and its value; returns whether to continue.
-pub type VisitField<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
+pub(crate) type VisitField<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
 
 /// Slow work on an engine's files, such as a sync (see [`super::Engine::prepare_sync`]) or a compaction.
-pub type SyncJob = Box<dyn FnOnce() -> StorageResult<()> + Send>;
+pub(crate) type SyncJob = Box<dyn FnOnce() -> StorageResult<()> + Send>;

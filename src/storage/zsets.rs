@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 
 /// Called with a member and its score; returns whether to continue.
-pub type VisitMember<'v> = dyn FnMut(&[u8], f64) -> bool + 'v;
+pub(crate) type VisitMember<'v> = dyn FnMut(&[u8], f64) -> bool + 'v;
 
 /// Compares two members in sorted set order. -0.0 equals 0.0, and scores must not be NaN.
 #[inline]

@@ -2,17 +2,18 @@
 //!
 //! Bit 0 is the most significant bit of the first byte, as in Redis. All bits past the end of a string read as 0.
 
-pub mod field;
+pub(crate) mod field;
 
 const BYTE: u64 = 8;
 
-pub fn get(bytes: &[u8], offset: u64) -> bool {
+pub(crate) fn get(bytes: &[u8], offset: u64) -> bool {
     let byte = usize::try_from(offset / BYTE).ok().and_then(|index| bytes.get(index));
     byte.is_some_and(|byte| byte & mask(offset) != 0)
 }
 
 /// Sets or clears the bit at `offset`, padding the string with zero bytes if it is too short.
-pub fn set(bytes: &mut Vec<u8>, offset: u64, on: bool) {
+#[cfg(test)]
+pub(crate) fn set(bytes: &mut Vec<u8>, offset: u64, on: bool) {
     let index = usize::try_from(offset / BYTE).expect("strings in memory are shorter than the address space");
     if bytes.len() <= index {
         bytes.resize(index + 1, 0);
@@ -56,7 +57,7 @@ impl<'a> BitRange<'a> {
 }
 
 /// Counts the set bits from `first` to `last`, inclusive. Panics if the range is reversed or out of bounds.
-pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
+pub(crate) fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     let (head, between, tail) = BitRange::new(bytes, first, last).parts();
     let ends = head.count_ones() + tail.count_ones();
     // Independent sums let the CPU count several words in parallel.
@@ -72,7 +73,7 @@ pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
 }
 
 /// Returns the offset of the first bit equal to `on` in `first..=last`. Panics on a reversed or out-of-bounds range.
-pub fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
+pub(crate) fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
     // Searching for a clear bit is searching for a set bit in the complement.
     let flip = if on { 0 } else { 0xff };
     let stretch = BitRange::new(bytes, first, last);
@@ -105,7 +106,7 @@ fn word_of(bytes: &[u8]) -> u64 {
 
 /// A bitwise operation of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Combination {
+pub(crate) enum Combination {
     And,
     Or,
     Xor,
@@ -113,7 +114,7 @@ pub enum Combination {
 }
 
 /// Combines `string` into `result`, padding the shorter with zeros. [`Combination::Not`] needs an empty `result`.
-pub fn combine(how: Combination, result: &mut Vec<u8>, string: &[u8]) {
+pub(crate) fn combine(how: Combination, result: &mut Vec<u8>, string: &[u8]) {
     if result.len() < string.len() {
         result.resize(string.len(), 0);
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::StreamId;
 
 /// Larger allocations get their own pages from the allocator, and are moved only to shrink their capacity.
-pub const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
+pub(crate) const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
 /// Moving this many bytes costs about as much as visiting one item.
 const BYTES_PER_VISIT: usize = 128;
 /// Number of tree entries that are moved together.
@@ -24,17 +24,17 @@ const TREE_BATCH_ENTRIES: usize = 1024;
 const TREE_OVERLAP_ENTRIES: usize = 256;
 
 /// The result of compacting a value. `Break` means that the step has used up its work budget.
-pub type Step<T = ()> = ControlFlow<(), T>;
+pub(crate) type Step<T = ()> = ControlFlow<(), T>;
 /// The value has been compacted completely.
-pub const DONE: Step = Step::Continue(());
+pub(crate) const DONE: Step = Step::Continue(());
 
 /// Returns whether a slab is worth emptying: more than a sixteenth of it is free.
-pub fn is_sparse(free_blocks: usize, blocks: usize) -> bool {
+pub(crate) fn is_sparse(free_blocks: usize, blocks: usize) -> bool {
     free_blocks * 16 > blocks
 }
 
 /// A tree key that can be stored as a position in a compaction's path. The mapping must preserve order.
-pub trait TreeKey: Copy + Ord {
+pub(crate) trait TreeKey: Copy + Ord {
     fn to_position(self) -> u128;
     /// The inverse of `to_position`. Must accept any number.
     fn from_position(position: u128) -> Self;
@@ -67,32 +67,32 @@ pub struct Compaction {
     depth: usize,
     visits_left: usize,
     /// Number of allocations moved. A batch of tree nodes counts as one, here and in `kept`.
-    pub moved: u64,
-    pub moved_bytes: u64,
+    pub(crate) moved: u64,
+    pub(crate) moved_bytes: u64,
     /// Number of allocations left in place.
-    pub kept: u64,
+    pub(crate) kept: u64,
 }
 
 impl Compaction {
     /// `is_in_sparse_slab` queries the allocator. It is only called with addresses within live allocations.
-    pub fn new(is_in_sparse_slab: fn(usize) -> bool) -> Self {
+    pub(crate) fn new(is_in_sparse_slab: fn(usize) -> bool) -> Self {
         Self { is_in_sparse_slab, path: Vec::new(), depth: 0, visits_left: 0, moved: 0, moved_bytes: 0, kept: 0 }
     }
 
     /// Makes the next step start a new pass.
-    pub fn rewind(&mut self) {
+    pub(crate) fn rewind(&mut self) {
         self.path.clear();
     }
 
     /// Runs `walk` with a budget of about `visits` item visits. Returns whether the pass is complete.
-    pub fn step(&mut self, visits: usize, walk: impl FnOnce(&mut Self) -> Step) -> bool {
+    pub(crate) fn step(&mut self, visits: usize, walk: impl FnOnce(&mut Self) -> Step) -> bool {
         (self.depth, self.visits_left) = (0, visits);
         walk(self).is_continue()
     }
 
     /// Runs a loop that the next step can resume. `visit` receives a position, initially 0, and returns the next one,
     /// or `None` at the end. It may run one nested loop; use [`each`](Self::each) to run several in sequence.
-    pub fn resume(&mut self, mut visit: impl FnMut(&mut Self, u128) -> Step<Option<u128>>) -> Step {
+    pub(crate) fn resume(&mut self, mut visit: impl FnMut(&mut Self, u128) -> Step<Option<u128>>) -> Step {
         let depth = self.depth;
         self.path.resize(self.path.len().max(depth + 1), 0);
         self.depth += 1;
@@ -110,7 +110,7 @@ impl Compaction {
     }
 
     /// Runs a resumable loop over `0..count`.
-    pub fn each(&mut self, count: usize, mut visit: impl FnMut(&mut Self, usize) -> Step) -> Step {
+    pub(crate) fn each(&mut self, count: usize, mut visit: impl FnMut(&mut Self, usize) -> Step) -> Step {
         self.resume(|this, at| {
             if at >= count as u128 {
                 return Step::Continue(None);
@@ -120,7 +120,7 @@ impl Compaction {
     }
 
     /// Records an allocation in the statistics and the work budget. Returns `is_moved`.
-    pub fn note(&mut self, bytes: usize, is_moved: bool) -> bool {
+    pub(crate) fn note(&mut self, bytes: usize, is_moved: bool) -> bool {
         if is_moved {
             self.moved += 1;
             self.moved_bytes += bytes as u64;
@@ -132,17 +132,17 @@ impl Compaction {
     }
 
     /// Decides whether to move an allocation, and records it. Unless `bytes` is 0, `inside` must point into the heap.
-    pub fn must_move<T>(&mut self, inside: *const T, bytes: usize) -> bool {
+    pub(crate) fn must_move<T>(&mut self, inside: *const T, bytes: usize) -> bool {
         bytes > 0 && self.note(bytes, bytes <= SLAB_OBJECT_MAX_BYTES && (self.is_in_sparse_slab)(inside.addr()))
     }
 
     /// Compacts a vector, preserving its capacity.
-    pub fn vec<T>(&mut self, items: &mut Vec<T>) {
+    pub(crate) fn vec<T>(&mut self, items: &mut Vec<T>) {
         self.vec_within(items, usize::MAX);
     }
 
     /// Compacts a vector, and shrinks its capacity to `capacity_max` if possible.
-    pub fn vec_within<T>(&mut self, items: &mut Vec<T>, capacity_max: usize) {
+    pub(crate) fn vec_within<T>(&mut self, items: &mut Vec<T>, capacity_max: usize) {
         let capacity = items.capacity().min(capacity_max).max(items.len());
         let bytes = capacity * size_of::<T>();
         if if capacity < items.capacity() { self.note(bytes, true) } else { self.must_move(items.as_ptr(), bytes) } {
@@ -153,7 +153,7 @@ impl Compaction {
     }
 
     /// Compacts a deque, preserving its capacity.
-    pub fn deque<T>(&mut self, items: &mut VecDeque<T>) {
+    pub(crate) fn deque<T>(&mut self, items: &mut VecDeque<T>) {
         if items.front().is_some_and(|first| self.must_move(first, items.capacity() * size_of::<T>())) {
             let mut moved = VecDeque::with_capacity(items.capacity());
             moved.append(items);
@@ -161,14 +161,14 @@ impl Compaction {
         }
     }
 
-    pub fn slice<T>(&mut self, items: &mut Box<[T]>) {
+    pub(crate) fn slice<T>(&mut self, items: &mut Box<[T]>) {
         let mut vector = std::mem::take(items).into_vec();
         self.vec(&mut vector);
         *items = vector.into();
     }
 
     /// Compacts a box. `filler` returns any cheap placeholder value.
-    pub fn boxed<'b, T>(&mut self, value: &'b mut Box<T>, filler: impl FnOnce() -> T) -> &'b mut T {
+    pub(crate) fn boxed<'b, T>(&mut self, value: &'b mut Box<T>, filler: impl FnOnce() -> T) -> &'b mut T {
         if self.must_move(&raw const **value, size_of::<T>()) {
             let moved = Box::new(std::mem::replace(&mut **value, filler()));
             *value = moved;
@@ -177,7 +177,7 @@ impl Compaction {
     }
 
     /// Compacts an `Arc`, like `boxed`. Returns `None` if it is shared.
-    pub fn arc<'a, T>(&mut self, shared: &'a mut Arc<T>, filler: impl FnOnce() -> T) -> Option<&'a mut T> {
+    pub(crate) fn arc<'a, T>(&mut self, shared: &'a mut Arc<T>, filler: impl FnOnce() -> T) -> Option<&'a mut T> {
         let value = Arc::get_mut(shared)?;
         if self.must_move(&raw const *value, size_of::<T>()) {
             *shared = Arc::new(std::mem::replace(value, filler()));
@@ -203,14 +203,14 @@ impl Compaction {
     }
 
     /// Compacts a tree, unless it has over `TREE_BATCH_ENTRIES` entries. Passes each moved entry through `renew`.
-    pub fn short_tree<K: Ord, V>(&mut self, tree: &mut BTreeMap<K, V>, renew: impl FnMut((K, V)) -> (K, V)) {
+    pub(crate) fn short_tree<K: Ord, V>(&mut self, tree: &mut BTreeMap<K, V>, renew: impl FnMut((K, V)) -> (K, V)) {
         if (1..=TREE_BATCH_ENTRIES).contains(&tree.len()) && self.must_move_nodes::<K, V>(tree.keys()) {
             *tree = std::mem::take(tree).into_iter().map(renew).collect();
         }
     }
 
     /// Compacts a tree of any length. Removing a batch of entries frees their nodes; reinserting allocates new ones.
-    pub fn tree<K: TreeKey, V>(&mut self, tree: &mut BTreeMap<K, V>) -> Step {
+    pub(crate) fn tree<K: TreeKey, V>(&mut self, tree: &mut BTreeMap<K, V>) -> Step {
         if tree.len() <= TREE_BATCH_ENTRIES {
             self.short_tree(tree, |entry| entry);
             return DONE;
@@ -230,7 +230,7 @@ impl Compaction {
     }
 
     /// Compacts a tree's nodes, and then calls `visit` to compact each value.
-    pub fn tree_with_values<K: TreeKey, V>(
+    pub(crate) fn tree_with_values<K: TreeKey, V>(
         &mut self,
         tree: &mut BTreeMap<K, V>,
         mut visit: impl FnMut(&mut Self, &mut V) -> Step,

@@ -6,7 +6,7 @@ const EIO: i32 = 5;
 
 /// Returns whether an error means that a file is corrupt or missing, so that retrying is useless. Running out of
 /// memory, disk space or file descriptors, or lacking permission, does not count.
-pub fn is_damage(error: &io::Error) -> bool {
+pub(crate) fn is_damage(error: &io::Error) -> bool {
     error.raw_os_error() == Some(EIO)
         || matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound)
 }

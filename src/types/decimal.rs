@@ -14,7 +14,7 @@ use num_bigint::BigUint;
 use super::number::{Digits, FloatText, Rounded, round_binary, scan_float};
 
 /// Inputs of at least this length are rejected (Redis's `MAX_LONG_DOUBLE_CHARS`).
-pub const TEXT_MAX_BYTES: usize = 5 * 1024;
+pub(crate) const TEXT_MAX_BYTES: usize = 5 * 1024;
 
 const PRECISION: u32 = 64;
 /// Exponent of the lowest mantissa bit in the smallest numbers.
@@ -50,7 +50,7 @@ impl LongDouble {
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
 
     /// Returns whether `self < other`.
-    pub fn is_below(self, other: Self) -> bool {
+    pub(crate) fn is_below(self, other: Self) -> bool {
         let difference = self + -other;
         difference.negative
             && matches!(difference.magnitude, Magnitude::Infinite | Magnitude::Finite { mantissa: 1.., .. })
@@ -79,7 +79,7 @@ impl LongDouble {
         }
     }
 
-    pub fn is_finite(self) -> bool {
+    pub(crate) fn is_finite(self) -> bool {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 

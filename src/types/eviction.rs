@@ -16,7 +16,7 @@ pub enum Order {
 
 /// A value of `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
-pub enum Policy {
+pub(crate) enum Policy {
     #[default]
     NoEviction,
     /// Only keys with a TTL can be evicted.
@@ -27,7 +27,7 @@ pub enum Policy {
 
 impl Policy {
     /// All policies, with Redis's names.
-    pub const NAMED: [(&str, Self); 8] = [
+    pub(crate) const NAMED: [(&str, Self); 8] = [
         ("volatile-lru", Self::Volatile(Order::Lru)),
         ("volatile-lfu", Self::Volatile(Order::Lfu)),
         ("volatile-random", Self::Volatile(Order::Random)),
@@ -38,12 +38,12 @@ impl Policy {
         ("noeviction", Self::NoEviction),
     ];
 
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::NAMED.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, policy)| policy)
     }
 
     /// Returns the eviction order, or `None` for `noeviction`.
-    pub fn order(self) -> Option<Order> {
+    pub(crate) fn order(self) -> Option<Order> {
         match self {
             Self::NoEviction => None,
             Self::Volatile(order) | Self::AllKeys(order) => Some(order),
@@ -51,7 +51,7 @@ impl Policy {
     }
 
     /// Returns whether the policy may evict a key. `is_volatile` means that the key has a TTL.
-    pub fn evicts(self, is_volatile: bool) -> bool {
+    pub(crate) fn evicts(self, is_volatile: bool) -> bool {
         match self {
             Self::NoEviction => false,
             Self::Volatile(_) => is_volatile,
@@ -63,25 +63,25 @@ impl Policy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceLimit {
     /// Maximum size of the keyspace on one node, or 0 for no separate limit.
-    pub max_bytes: u64,
+    pub(crate) max_bytes: u64,
     /// `None` uses the node's policy.
-    pub policy: Option<Policy>,
+    pub(crate) policy: Option<Policy>,
 }
 
 /// A keyspace whose memory use is counted separately.
 #[derive(Clone, Debug)]
-pub struct MeteredKeyspace {
-    pub name: String,
-    pub db: Db,
-    pub prefix: Vec<u8>,
-    pub limit: KeyspaceLimit,
+pub(crate) struct MeteredKeyspace {
+    pub(crate) name: String,
+    pub(crate) db: Db,
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) limit: KeyspaceLimit,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amount {
-    pub keys: u64,
+pub(crate) struct Amount {
+    pub(crate) keys: u64,
     /// Memory of the keys and their values, including per-key overhead. The memory budget also counts search indexes.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Add for Amount {

@@ -23,20 +23,20 @@ pub struct Malformed(pub &'static str);
 pub struct Identity {
     pub id: ExtensionId,
     /// The name that TYPE returns.
-    pub type_name: &'static str,
+    pub(crate) type_name: &'static str,
     /// The name and version in MODULE LIST.
-    pub module: (&'static str, i64),
+    pub(crate) module: (&'static str, i64),
     /// The ACL category, including the `@`.
-    pub category: &'static str,
+    pub(crate) category: &'static str,
     /// The title in the command reference.
-    pub title: &'static str,
+    pub(crate) title: &'static str,
     /// The nine-character module type name in RDB, and the encoding version that is written.
     pub rdb: (&'static str, u16),
 }
 
 impl Identity {
     /// Returns whether the RDB encoding is that of the original module, so that Redis can load it.
-    pub fn is_portable(&self) -> bool {
+    pub(crate) fn is_portable(&self) -> bool {
         self.rdb.0 == self.type_name
     }
 }
@@ -115,12 +115,12 @@ pub type RdbFields<'i, 'a> = dyn Iterator<Item = RdbField<'a>> + 'i;
 #[derive(Debug)]
 pub struct ExtensionType {
     pub identity: Identity,
-    pub decode: fn(&[u8]) -> Result<Head, Malformed>,
-    pub from_rdb: fn(u16, &mut RdbFields<'_, '_>) -> Result<Head, Malformed>,
+    pub(crate) decode: fn(&[u8]) -> Result<Head, Malformed>,
+    pub(crate) from_rdb: fn(u16, &mut RdbFields<'_, '_>) -> Result<Head, Malformed>,
 }
 
 impl ExtensionType {
-    pub const fn of<T: Extension>() -> Self {
+    pub(crate) const fn of<T: Extension>() -> Self {
         Self {
             identity: T::IDENTITY,
             decode: |bytes| Ok(Box::new(T::decode(bytes)?)),

@@ -11,13 +11,13 @@
 
 mod polygon;
 
-pub use polygon::Polygon;
+pub(crate) use polygon::Polygon;
 
 /// Bits per coordinate in a score.
-pub const STEPS: u8 = 26;
+pub(crate) const STEPS: u8 = 26;
 /// The largest latitude that a score can encode: the limit of the Web Mercator projection (EPSG:3857).
-pub const LATITUDE_MAX: f64 = 85.051_128_78;
-pub const LONGITUDE_MAX: f64 = 180.0;
+pub(crate) const LATITUDE_MAX: f64 = 85.051_128_78;
+pub(crate) const LONGITUDE_MAX: f64 = 180.0;
 /// The Earth's radius in Redis: the quadratic mean radius of WGS 84.
 const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
 /// Half the equator's length in the Mercator projection, in meters.
@@ -34,9 +34,9 @@ pub struct Point {
 
 /// A half-open range of degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Degrees {
-    pub min: f64,
-    pub max: f64,
+pub(crate) struct Degrees {
+    pub(crate) min: f64,
+    pub(crate) max: f64,
 }
 
 impl Degrees {
@@ -61,11 +61,11 @@ impl Degrees {
 
 /// A geohash prefix, which denotes a box on the Earth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GeoBox {
+pub(crate) struct GeoBox {
     /// Interleaved longitude and latitude bits.
-    pub bits: u64,
+    pub(crate) bits: u64,
     /// Bits per coordinate.
-    pub steps: u8,
+    pub(crate) steps: u8,
 }
 
 /// Longitude has the odd bits of a geohash, and latitude the even bits.
@@ -136,7 +136,7 @@ impl GeoBox {
     }
 
     /// Returns the half-open range of the scores in this box.
-    pub fn scores(self) -> (f64, f64) {
+    pub(crate) fn scores(self) -> (f64, f64) {
         let align = |bits: u64| (bits << (2 * (STEPS - self.steps))) as f64;
         (align(self.bits), align(self.bits + 1))
     }
@@ -156,7 +156,7 @@ pub fn point_of(score: f64) -> Point {
 
 /// Returns the standard 11-character geohash, whose latitudes range from -90 to 90. The last character is always `0`,
 /// since only two of its bits are known.
-pub fn geohash_text(point: Point) -> [u8; 11] {
+pub(crate) fn geohash_text(point: Point) -> [u8; 11] {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let standard = GeoBox::encode(point, Degrees::symmetric(180.0), Degrees::symmetric(90.0), STEPS);
     let mut text = [b'0'; 11];
@@ -224,7 +224,7 @@ pub enum Shape {
 
 impl Shape {
     /// Returns the distance of `point` from `center`, or `None` if it is outside the shape.
-    pub fn distance_within(self, center: Point, point: Point, functions: Functions) -> Option<f64> {
+    pub(crate) fn distance_within(self, center: Point, point: Point, functions: Functions) -> Option<f64> {
         let distance = |from: Point, to: Point| distance(from, to, functions);
         match self {
             Self::Circle(radius) => Some(distance(center, point)).filter(|&distance| distance <= radius),
@@ -277,7 +277,7 @@ impl Shape {
     }
 
     /// Returns the distinct boxes that cover the shape, in Redis's search order.
-    pub fn boxes(self, center: Point, functions: Functions) -> Vec<GeoBox> {
+    pub(crate) fn boxes(self, center: Point, functions: Functions) -> Vec<GeoBox> {
         let (longitudes, latitudes) = self.bounds(center, functions);
         let mut steps = self.steps(center);
         let mut middle = GeoBox::around(center, steps);

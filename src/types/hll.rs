@@ -19,9 +19,9 @@ mod murmur;
 mod selftest;
 mod sparse;
 
-pub use selftest::selftest;
+pub(crate) use selftest::selftest;
 
-pub const REGISTERS: usize = 1 << INDEX_BITS;
+pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
 /// Number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
 /// Number of remaining hash bits, in which trailing zeros are counted.
@@ -41,13 +41,13 @@ const STALE: u8 = 0x80;
 pub struct Corrupt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Dense = 0,
     Sparse = 1,
 }
 
 impl Encoding {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Dense => "dense",
             Self::Sparse => "sparse",
@@ -56,7 +56,7 @@ impl Encoding {
 }
 
 /// Returns the encoding, or `None` if the header or the length is not that of a HyperLogLog.
-pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
+pub(crate) fn encoding(bytes: &[u8]) -> Option<Encoding> {
     if bytes.len() < HEADER_BYTES || !bytes.starts_with(MAGIC) {
         return None;
     }
@@ -68,7 +68,7 @@ pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
 }
 
 /// Returns an empty HyperLogLog in the sparse encoding.
-pub fn empty() -> Vec<u8> {
+pub(crate) fn empty() -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
     bytes[ENCODING_AT] = Encoding::Sparse as u8;
@@ -77,7 +77,7 @@ pub fn empty() -> Vec<u8> {
 }
 
 /// Returns an element's register index, and the value to which adding the element raises that register.
-pub fn place_of(element: &[u8]) -> (usize, u8) {
+pub(crate) fn place_of(element: &[u8]) -> (usize, u8) {
     /// Redis's seed.
     const SEED: u64 = 0xadc8_3b19;
     let hash = murmur::hash(element, SEED);
@@ -88,7 +88,7 @@ pub fn place_of(element: &[u8]) -> (usize, u8) {
 }
 
 /// Returns whether `raise` would change a dense HyperLogLog.
-pub fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
+pub(crate) fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
     dense::get(&bytes[HEADER_BYTES..], index) < value
 }
 
@@ -97,7 +97,11 @@ pub fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
 ///
 /// # Errors
 /// [`Corrupt`] if the header or a run that it reads is invalid. The contents of `bytes` are then unspecified.
-pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes: usize) -> Result<bool, Corrupt> {
+pub(crate) fn raise(
+    bytes: &mut Vec<u8>,
+    (index, value): (usize, u8),
+    sparse_max_bytes: usize,
+) -> Result<bool, Corrupt> {
     match encoding(bytes).ok_or(Corrupt)? {
         Encoding::Dense => Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value)),
         Encoding::Sparse => match sparse::raise(bytes, index, value, sparse_max_bytes)? {
@@ -112,7 +116,7 @@ pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes:
 }
 
 /// Converts to the dense encoding, and returns whether the value was sparse. Changes nothing if the value is corrupt.
-pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
+pub(crate) fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if encoding(bytes).ok_or(Corrupt)? == Encoding::Dense {
         return Ok(false);
     }
@@ -133,18 +137,18 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     Ok(true)
 }
 
-pub fn invalidate(bytes: &mut [u8]) {
+pub(crate) fn invalidate(bytes: &mut [u8]) {
     bytes[CARDINALITY.end - 1] |= STALE;
 }
 
 /// Returns the cached cardinality, unless it is stale.
-pub fn cached(bytes: &[u8]) -> Option<u64> {
+pub(crate) fn cached(bytes: &[u8]) -> Option<u64> {
     let cardinality = u64::from_le_bytes(bytes[CARDINALITY].try_into().expect("it has eight bytes"));
     (bytes[CARDINALITY.end - 1] & STALE == 0).then_some(cardinality)
 }
 
 /// Estimates the number of distinct elements, ignoring the cache.
-pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
+pub(crate) fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let encoding = encoding(bytes).ok_or(Corrupt)?;
     let registers = &bytes[HEADER_BYTES..];
     let histogram = match encoding {
@@ -155,12 +159,12 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
 }
 
 /// Formats the runs of a sparse HyperLogLog for `PFDEBUG DECODE`.
-pub fn describe_sparse(bytes: &[u8]) -> Result<String, Corrupt> {
+pub(crate) fn describe_sparse(bytes: &[u8]) -> Result<String, Corrupt> {
     sparse::describe(bytes.get(HEADER_BYTES..).ok_or(Corrupt)?)
 }
 
 /// All registers, unpacked to one byte each, for computing unions.
-pub struct Registers(Box<[u8; REGISTERS]>);
+pub(crate) struct Registers(Box<[u8; REGISTERS]>);
 
 impl Default for Registers {
     fn default() -> Self {
@@ -170,7 +174,7 @@ impl Default for Registers {
 
 impl Registers {
     /// Merges a HyperLogLog by taking the maximum of each register.
-    pub fn merge(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
+    pub(crate) fn merge(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
         let encoding = encoding(bytes).ok_or(Corrupt)?;
         let registers = &bytes[HEADER_BYTES..];
         match encoding {
@@ -189,11 +193,11 @@ impl Registers {
         Ok(())
     }
 
-    pub fn values(&self) -> &[u8; REGISTERS] {
+    pub(crate) fn values(&self) -> &[u8; REGISTERS] {
         &self.0
     }
 
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         let mut histogram: estimate::Histogram = [0; 64];
         self.0.iter().for_each(|&value| histogram[usize::from(value)] += 1);
         estimate::cardinality(&histogram)

@@ -1,12 +1,12 @@
 //! Human-readable sizes, durations and tables.
 
 /// Formats a size in binary units, such as `1.5 KiB`.
-pub fn bytes(count: u64) -> String {
+pub(crate) fn bytes(count: u64) -> String {
     bytesize::ByteSize(count).to_string()
 }
 
 /// Formats a duration as `m:ss` or `h:mm:ss`.
-pub fn duration(seconds: f64) -> String {
+pub(crate) fn duration(seconds: f64) -> String {
     let whole = seconds.round().max(0.0) as u64;
     match (whole / 3600, whole / 60 % 60, whole % 60) {
         (0, minutes, seconds) => format!("{minutes}:{seconds:02}"),
@@ -15,7 +15,7 @@ pub fn duration(seconds: f64) -> String {
 }
 
 /// Formats a table with left-aligned columns. Control characters in cells are escaped.
-pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows = rows.map(|row| row.map(|cell| super::text::one_line(cell).to_string()));
     let rows: Vec<[String; N]> = [head.map(str::to_owned)].into_iter().chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);

@@ -23,15 +23,15 @@ pub struct UnixMs(pub i64);
 pub struct ClockStep(pub i64);
 
 impl ClockStep {
-    pub const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
 
     #[inline]
-    pub fn on_wall_clock(self, stored: UnixMs) -> UnixMs {
+    pub(crate) fn on_wall_clock(self, stored: UnixMs) -> UnixMs {
         UnixMs(stored.0.saturating_add(self.0))
     }
 
     #[inline]
-    pub fn on_expiry_clock(self, wall: UnixMs) -> UnixMs {
+    pub(crate) fn on_expiry_clock(self, wall: UnixMs) -> UnixMs {
         UnixMs(wall.0.saturating_sub(self.0))
     }
 }
@@ -50,10 +50,10 @@ pub struct NodeId(pub u64);
 
 impl NodeId {
     /// A standalone server's ID. It keeps this ID as the first node of a cluster, because its logs contain it.
-    pub const STANDALONE: Self = Self(1);
+    pub(crate) const STANDALONE: Self = Self(1);
 
     /// Returns whether `name` starts with this ID as 16 hex digits.
-    pub fn is_named(self, name: &str) -> bool {
+    pub(crate) fn is_named(self, name: &str) -> bool {
         name.starts_with(&format!("{:016x}", self.0))
     }
 }

@@ -24,7 +24,7 @@ fn secret_of(seed: u64) -> [u8; SECRET_BYTES] {
 
 /// Derives the secret from a random seed. Only the first call has an effect, and only before anything was hashed.
 /// Without such a call, as in unit tests, the secret is fixed and publicly known.
-pub fn draw_secret(seed: u64) {
+pub(crate) fn draw_secret(seed: u64) {
     let _ = SECRET.set(secret_of(seed));
 }
 

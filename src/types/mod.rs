@@ -27,34 +27,35 @@
 //! one changes how existing logs replay, so it needs a feature level. The tag prefix rules and the hash secret are
 //! process-wide, and can each be set only once.
 
-pub mod bits;
+pub(crate) mod bits;
 pub mod bloom;
-pub mod compaction;
+pub(crate) mod compaction;
 mod damage;
 pub mod decimal;
-pub mod eviction;
+pub(crate) mod eviction;
 pub mod extension;
 pub mod geo;
 pub mod glob;
-pub mod hll;
-pub mod human;
-pub mod ids;
+pub(crate) mod hll;
+pub(crate) mod human;
+pub(crate) mod ids;
 pub mod json;
 pub mod keyed_hash;
 pub mod number;
-pub mod prefixes;
+pub(crate) mod prefixes;
 mod read_policy;
 pub mod rng;
-pub mod score;
+pub(crate) mod score;
 pub mod slot;
 mod slot_set;
-pub mod stream_id;
-pub mod tag_prefixes;
-pub mod text;
-pub mod words;
+pub(crate) mod stream_id;
+pub(crate) mod tag_prefixes;
+pub(crate) mod text;
+pub(crate) mod words;
 
-pub use damage::is_damage;
-pub use ids::{ClockStep, Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};
+pub(crate) use damage::is_damage;
+pub(crate) use ids::ClockStep;
+pub use ids::{Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};
 pub use read_policy::ReadPolicy;
 pub use slot_set::SlotSet;
 pub use stream_id::StreamId;
@@ -67,7 +68,7 @@ pub static EXTENSIONS: &[ExtensionType] =
 
 impl ExtensionId {
     /// Panics if the ID is not registered. Decoders reject such IDs.
-    pub fn identity(self) -> &'static Identity {
+    pub(crate) fn identity(self) -> &'static Identity {
         EXTENSIONS.iter().map(|entry| &entry.identity).find(|identity| identity.id == self).expect("it is registered")
     }
 }

@@ -40,7 +40,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 /// zeros are allowed.
 ///
 /// One quirk is not reproduced: `strtoull` parses `-05` as 2^64 - 5. Here a minus sign is accepted only for zero.
-pub fn parse_u64(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_u64(text: &[u8]) -> Option<u64> {
     let text = &text[text.iter().take_while(|byte| is_c_space(**byte)).count()..];
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -154,11 +154,11 @@ impl FloatString {
         self.push(magnitude);
     }
 
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         std::str::from_utf8(self.as_bytes()).expect("a number is written in ASCII")
     }
 }
@@ -189,12 +189,12 @@ pub fn format_f64(value: f64) -> FloatString {
 
 /// Formats a double like C's `%.17g`: 17 significant digits without trailing zeros, in scientific notation if the
 /// exponent is below -4 or above 16.
-pub fn format_f64_17_digits(value: f64) -> FloatString {
+pub(crate) fn format_f64_17_digits(value: f64) -> FloatString {
     format_with(value, (1u64 << 52) as f64, push_17_digits)
 }
 
 /// Formats a double as commands do at the given feature level.
-pub fn format_f64_at(value: f64, level: Level) -> FloatString {
+pub(crate) fn format_f64_at(value: f64, level: Level) -> FloatString {
     if level >= Level::REDIS_8 { format_f64(value) } else { format_f64_17_digits(value) }
 }
 

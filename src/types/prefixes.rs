@@ -6,7 +6,7 @@ use crate::ordered::ColdSort;
 /// Iterates over the members of an ordered set that are prefixes of `key`, longest first.
 ///
 /// `floor` returns the greatest member that is less than or equal to its argument, with its value.
-pub fn prefixes_of<'p, T>(
+pub(crate) fn prefixes_of<'p, T>(
     key: &[u8],
     floor: impl Fn(&[u8]) -> Option<(&'p [u8], T)>,
 ) -> impl Iterator<Item = (&'p [u8], T)> {
@@ -27,11 +27,11 @@ pub fn prefixes_of<'p, T>(
 
 /// A longest-prefix index over a list of keyspaces, each given by its database and prefix.
 #[derive(Clone, Debug, Default)]
-pub struct PrefixIndex(Vec<(Db, Vec<u8>, usize)>);
+pub(crate) struct PrefixIndex(Vec<(Db, Vec<u8>, usize)>);
 
 impl PrefixIndex {
     /// Indexes a list. For duplicates, the first occurrence wins.
-    pub fn new<'p>(list: impl Iterator<Item = (Db, &'p [u8])>) -> Self {
+    pub(crate) fn new<'p>(list: impl Iterator<Item = (Db, &'p [u8])>) -> Self {
         let mut entries: Vec<_> = list.enumerate().map(|(at, (db, prefix))| (db, prefix.to_vec(), at)).collect();
         entries.cold_sort();
         entries.dedup_by(|later, first| later.0 == first.0 && later.1 == first.1);
@@ -39,7 +39,7 @@ impl PrefixIndex {
     }
 
     /// Returns the list position of the longest prefix that matches `key`.
-    pub fn longest(&self, db: Db, key: &[u8]) -> Option<usize> {
+    pub(crate) fn longest(&self, db: Db, key: &[u8]) -> Option<usize> {
         let mut matching = prefixes_of(key, |bound| {
             let above = self.0.partition_point(|entry| (entry.0, entry.1.as_slice()) <= (db, bound));
             self.0[..above].last().filter(|entry| entry.0 == db).map(|entry| (entry.1.as_slice(), entry.2))

@@ -29,28 +29,28 @@ impl ReadPolicy {
         }
     }
 
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(name))
     }
 
-    pub fn from_number(number: u8) -> Option<Self> {
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 
     /// Returns whether a follower may serve the read.
-    pub fn any_replica(self) -> bool {
+    pub(crate) fn any_replica(self) -> bool {
         matches!(self, Self::Follower | Self::Stale)
     }
 
     /// Returns whether each read is confirmed with a quorum, so that it trusts no clock.
-    pub fn asks_majority(self) -> bool {
+    pub(crate) fn asks_majority(self) -> bool {
         matches!(self, Self::ReadIndex | Self::Follower)
     }
 
     /// Returns the weakest policy that satisfies both. `Lease` needs the leader and `Follower` trusts no clock, so
     /// together they need `ReadIndex`.
     #[must_use]
-    pub fn stricter(self, other: Self) -> Self {
+    pub(crate) fn stricter(self, other: Self) -> Self {
         match (self, other) {
             (Self::Stale, policy) | (policy, Self::Stale) => policy,
             _ if self == other => self,

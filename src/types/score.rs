@@ -5,7 +5,7 @@ use super::number::{FloatText, parse_f64, scan_float};
 /// Parses a score bound, and returns the score and whether it is exclusive. Redis uses plain `strtod` here, so unlike
 /// elsewhere an empty string is zero, leading whitespace is allowed, and overflow gives infinity. Returns `None` for
 /// invalid input and NaN.
-pub fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
+pub(crate) fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
     let (text, excluded) = match text {
         [b'(', rest @ ..] => (rest, true),
         whole => (whole, false),
@@ -29,7 +29,7 @@ pub fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
 
 /// A bound of a lexicographic range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LexBound<'a> {
+pub(crate) enum LexBound<'a> {
     /// `-`: before all members.
     First,
     /// `+`: after all members.
@@ -41,7 +41,7 @@ pub enum LexBound<'a> {
 }
 
 impl<'a> LexBound<'a> {
-    pub fn parse(text: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &'a [u8]) -> Option<Self> {
         match text {
             b"-" => Some(Self::First),
             b"+" => Some(Self::Last),

@@ -37,7 +37,7 @@ const fn tables() -> [[u16; 256]; 8] {
     tables
 }
 
-pub fn crc16(bytes: &[u8]) -> u16 {
+pub(crate) fn crc16(bytes: &[u8]) -> u16 {
     let (chunks, rest) = bytes.as_chunks::<8>();
     let mut crc = 0u16;
     for chunk in chunks {
@@ -58,7 +58,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 }
 
 /// Returns the bytes between the first `{` and the next `}`, or the whole key if there is no such pair or it is empty.
-pub fn hash_tag(key: &[u8]) -> &[u8] {
+pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let after = &key[open + 1..];
     match after.iter().position(|byte| *byte == b'}') {
@@ -70,7 +70,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
 /// Returns the part of a key that is hashed. The `hash-tag-prefixes` rules also apply inside braces, so that `name` and
 /// `{name}:more` stay in one slot.
 #[inline]
-pub fn hashed_part(key: &[u8]) -> &[u8] {
+pub(crate) fn hashed_part(key: &[u8]) -> &[u8] {
     let tag = if is_short_without_brace(key) { key } else { hash_tag(key) };
     TagPrefixes::of_process().map_or(tag, |rules| rules.tag_of(tag))
 }
@@ -81,7 +81,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 }
 
 /// Returns the slot that a cluster client computes, which ignores `hash-tag-prefixes`.
-pub fn client_slot_of(key: &[u8]) -> Slot {
+pub(crate) fn client_slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) % SLOT_COUNT)
 }
 

@@ -39,16 +39,16 @@ impl SlotSet {
         self.0[usize::from(slot.0) / 64] &= !(1 << (slot.0 % 64));
     }
 
-    pub fn insert_all(&mut self, other: &Self) {
+    pub(crate) fn insert_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&*other.0).for_each(|(word, other)| *word |= other);
     }
 
-    pub fn remove_all(&mut self, other: &Self) {
+    pub(crate) fn remove_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&*other.0).for_each(|(word, other)| *word &= !other);
     }
 
     #[must_use]
-    pub fn intersection(&self, other: &Self) -> Self {
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
         Self(Box::new(std::array::from_fn(|index| self.0[index] & other.0[index])))
     }
 
@@ -57,11 +57,11 @@ impl SlotSet {
         Self(Box::new(std::array::from_fn(|index| self.0[index] & !other.0[index])))
     }
 
-    pub fn is_subset(&self, other: &Self) -> bool {
+    pub(crate) fn is_subset(&self, other: &Self) -> bool {
         self.0.iter().zip(&*other.0).all(|(word, other)| word & !other == 0)
     }
 
-    pub fn is_disjoint(&self, other: &Self) -> bool {
+    pub(crate) fn is_disjoint(&self, other: &Self) -> bool {
         self.0.iter().zip(&*other.0).all(|(word, other)| word & other == 0)
     }
 
@@ -69,7 +69,7 @@ impl SlotSet {
         *self.0 == [0; WORDS]
     }
 
-    pub fn is_all(&self) -> bool {
+    pub(crate) fn is_all(&self) -> bool {
         *self.0 == [u64::MAX; WORDS]
     }
 

@@ -26,7 +26,7 @@ impl StreamId {
     }
 
     /// Returns whether the ID is `0-0`, which often means "none".
-    pub fn is_zero(self) -> bool {
+    pub(crate) fn is_zero(self) -> bool {
         self == Self::MIN
     }
 
@@ -39,7 +39,7 @@ impl StreamId {
     }
 
     /// Returns the previous ID, or `None` for `MIN`.
-    pub fn previous(self) -> Option<Self> {
+    pub(crate) fn previous(self) -> Option<Self> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Self { seq, ..self }),
             None => Some(Self { ms: self.ms.checked_sub(1)?, seq: u64::MAX }),
@@ -47,11 +47,11 @@ impl StreamId {
     }
 
     /// Encodes the ID big-endian, so that byte order equals ID order.
-    pub fn to_bytes(self) -> [u8; 16] {
+    pub(crate) fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    pub fn from_bytes(bytes: [u8; 16]) -> Self {
+    pub(crate) fn from_bytes(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);
         Self { ms: (number >> 64) as u64, seq: number as u64 }
     }
@@ -63,7 +63,7 @@ impl StreamId {
     }
 
     /// Like [`parse`](Self::parse) with a default sequence number of 0, but also accepts `ms-*`.
-    pub fn parse_new(text: &[u8]) -> Option<NewId> {
+    pub(crate) fn parse_new(text: &[u8]) -> Option<NewId> {
         let (ms, seq) = split(text)?;
         let ms = parse_u64(ms)?;
         match seq {
@@ -87,7 +87,7 @@ fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
 
 /// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewId {
+pub(crate) enum NewId {
     /// `*`: generated from the current time.
     Auto,
     /// `ms-*`: only the sequence number is generated.
@@ -97,7 +97,7 @@ pub enum NewId {
 
 impl NewId {
     /// Returns the ID of the new entry, or `None` if it would not be greater than `last`.
-    pub fn resolve(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
+    pub(crate) fn resolve(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         let id = match self {
             Self::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
             Self::Auto => last.next()?,

@@ -11,7 +11,7 @@ const RULE_MAX_BYTES: usize = 64;
 static OF_PROCESS: OnceLock<TagPrefixes> = OnceLock::new();
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidPrefixes {
+pub(crate) enum InvalidPrefixes {
     /// The rules are limited because they are matched against every key.
     #[error("at most {RULES_MAX} prefixes of {RULE_MAX_BYTES} bytes each are allowed")]
     TooLong,
@@ -23,11 +23,11 @@ pub enum InvalidPrefixes {
 
 /// Rules in order of precedence. A `*` matches up to the first occurrence of the rule's next character.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct TagPrefixes(Vec<String>);
+pub(crate) struct TagPrefixes(Vec<String>);
 
 impl TagPrefixes {
     /// Parses whitespace-separated rules.
-    pub fn parse(text: &str) -> Result<Self, InvalidPrefixes> {
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidPrefixes> {
         let parse = |(position, rule): (usize, &str)| match rule {
             _ if position >= RULES_MAX || rule.len() > RULE_MAX_BYTES => Err(InvalidPrefixes::TooLong),
             _ if rule.contains(['{', '}', ',']) || rule.contains(char::is_control) => {
@@ -43,20 +43,20 @@ impl TagPrefixes {
 
     /// Returns the first rule that looks like a comment or contains quotes. `parse` must accept such rules, because
     /// released builds do and existing data may depend on them.
-    pub fn find_mistake(text: &str) -> Option<&str> {
+    pub(crate) fn find_mistake(text: &str) -> Option<&str> {
         const QUOTES: [char; 12] = ['"', '\'', '`', '‘', '’', '‚', '“', '”', '„', '«', '»', '‟'];
         text.split_whitespace().find(|rule| rule.starts_with('#') || rule.contains(QUOTES))
     }
 
     /// Formats the rules for [`parse`](Self::parse).
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.0.join(" ")
     }
 
     /// Installs these rules for the process, which must not hold any keys yet. Returns `false` if different rules are
     /// already installed. An empty list installs nothing, so a later call can still install rules.
     #[must_use]
-    pub fn enforce(self) -> bool {
+    pub(crate) fn enforce(self) -> bool {
         if self.0.is_empty() {
             return Self::of_process().is_none();
         }
@@ -65,17 +65,17 @@ impl TagPrefixes {
 
     /// Returns the process's rules, or `None` if it has none.
     #[inline]
-    pub fn of_process() -> Option<&'static Self> {
+    pub(crate) fn of_process() -> Option<&'static Self> {
         OF_PROCESS.get()
     }
 
-    pub fn text_of_process() -> String {
+    pub(crate) fn text_of_process() -> String {
         Self::of_process().map(Self::text).unwrap_or_default()
     }
 
     /// Returns the prefix of `name` that the first matching rule matches, or all of `name` if no rule matches.
     #[inline(never)]
-    pub fn tag_of<'n>(&self, name: &'n [u8]) -> &'n [u8] {
+    pub(crate) fn tag_of<'n>(&self, name: &'n [u8]) -> &'n [u8] {
         self.0.iter().find_map(|rule| matched_len(rule.as_bytes(), name)).map_or(name, |len| &name[..len])
     }
 }

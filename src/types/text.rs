@@ -8,24 +8,24 @@ use std::fmt::{self, Display, Write};
 const KEY_SHOWN_MAX_BYTES: usize = 1024;
 
 /// Displays a value on one line, with its control characters escaped.
-pub fn one_line(value: impl Display) -> impl Display {
+pub(crate) fn one_line(value: impl Display) -> impl Display {
     fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: false }, "{value}"))
 }
 
 /// Like [`one_line`], but keeps line feeds. The output of `serde_json` stays valid JSON.
-pub fn lines(value: impl Display) -> impl Display {
+pub(crate) fn lines(value: impl Display) -> impl Display {
     fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: true }, "{value}"))
 }
 
 /// Formats a key as escaped ASCII, truncated if it is very long.
-pub fn key(key: &[u8]) -> String {
+pub(crate) fn key(key: &[u8]) -> String {
     let shown = &key[..key.len().min(KEY_SHOWN_MAX_BYTES)];
     format!("{}{}", shown.escape_ascii(), if shown.len() < key.len() { "…" } else { "" })
 }
 
 /// Strips the quoted arguments, which contain the password, from a peer's reply to AUTH. A server without that command
 /// echoes them in its error.
-pub fn auth_error(reply: &str) -> &str {
+pub(crate) fn auth_error(reply: &str) -> &str {
     reply.split(", with args beginning with").next().unwrap_or(reply)
 }
 

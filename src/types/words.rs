@@ -8,10 +8,10 @@ use super::number::is_c_space;
 
 /// A quote is left open, or closed in the middle of a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnbalancedQuotes;
+pub(crate) struct UnbalancedQuotes;
 
 /// Appends the unescaped words to `unescaped`, and calls `word` with each one's start and end offset there.
-pub fn split_words(
+pub(crate) fn split_words(
     line: &[u8],
     unescaped: &mut Vec<u8>,
     mut word: impl FnMut(usize, usize),

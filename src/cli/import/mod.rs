@@ -27,21 +27,21 @@ const STOPPED: &str = "INCOMPLETE: the import stopped here, and the rest of the 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportOptions {
     /// The file or directory; `-` is stdin.
-    pub file: PathBuf,
+    pub(crate) file: PathBuf,
     /// A server to copy from, instead of `file`.
-    pub source: Option<Node>,
+    pub(crate) source: Option<Node>,
     /// The target.
-    pub node: Node,
+    pub(crate) node: Node,
     /// Import only this database.
-    pub db: Option<u16>,
+    pub(crate) db: Option<u16>,
     /// Overwrite existing keys.
-    pub replace: bool,
+    pub(crate) replace: bool,
     /// Only validate the source and all its values, without connecting to the target.
-    pub check: bool,
+    pub(crate) check: bool,
     /// Succeed even if some data is not imported.
-    pub accepts_loss: bool,
+    pub(crate) accepts_loss: bool,
     /// Redis's `rename-command` lines: each command, with the name that it has in the append-only files.
-    pub renames: Vec<(String, String)>,
+    pub(crate) renames: Vec<(String, String)>,
 }
 
 impl ImportOptions {

@@ -7,7 +7,7 @@ use crate::cluster::metadata::MetadataError;
 use crate::cluster::node::errors::NodeError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub(crate) enum BackupError {
     #[error("backups are not configured: set backup-url and restart the server")]
     NotConfigured,
     #[error("the coordinator has no backup-url; set it on all nodes")]

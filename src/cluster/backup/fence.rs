@@ -58,7 +58,7 @@ impl Backups {
 
     /// Waits for the first read of the take-overs, for at most `READ_MAX`. A server that was replaced while it was down
     /// learns of its fence only from that read.
-    pub async fn wait_for_fence(&self) {
+    pub(crate) async fn wait_for_fence(&self) {
         let has_archive = self.record().is_some_and(|record| record.is_claimed && record.url == self.options.url);
         let deadline = Instant::now() + READ_MAX;
         while has_archive && !self.is_fenced() && !self.fence.has_looked.load(Relaxed) && Instant::now() < deadline {

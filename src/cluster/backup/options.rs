@@ -8,12 +8,12 @@ use crate::settings::{Setting, Settings, minute_of_day};
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    pub url: String,
+    pub(crate) url: String,
     /// Whether the log is archived between full backups.
-    pub is_continuous: bool,
-    pub mark_interval: Duration,
+    pub(crate) is_continuous: bool,
+    pub(crate) mark_interval: Duration,
     /// The interval between uploads of segments and marks.
-    pub upload_interval: Duration,
+    pub(crate) upload_interval: Duration,
     pub(super) full_interval_ms: Option<i64>,
     /// The time of day of full backups, in ms since midnight UTC.
     pub(super) full_at_ms: Option<i64>,
@@ -21,14 +21,14 @@ pub struct Options {
 }
 
 /// A valid configuration with a `backup-url`.
-pub struct Configured {
+pub(crate) struct Configured {
     pub(super) archive: Archive,
     pub(super) options: Options,
 }
 
 /// Why the settings cannot be used. No message contains a secret.
 #[derive(Debug, thiserror::Error)]
-pub enum OptionsError {
+pub(crate) enum OptionsError {
     #[error("backup-url requires 'appendonly yes' or save points")]
     NotDurable,
     #[error("backup-full-at requires a backup-full-interval above 0")]
@@ -55,7 +55,7 @@ impl Configured {
     ///
     /// # Errors
     /// See [`OptionsError`].
-    pub fn load(settings: &Settings) -> Result<Option<Self>, OptionsError> {
+    pub(crate) fn load(settings: &Settings) -> Result<Option<Self>, OptionsError> {
         let url = settings.string(Setting::BackupUrl);
         if url.is_empty() {
             return Ok(None);

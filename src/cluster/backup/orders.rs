@@ -55,7 +55,7 @@ impl Backups {
     ///
     /// # Errors
     /// See [`BackupError`].
-    pub async fn order(self: &Arc<Self>, order: Order) -> Result<UnixMs, BackupError> {
+    pub(crate) async fn order(self: &Arc<Self>, order: Order) -> Result<UnixMs, BackupError> {
         self.metadata().ok_or(BackupError::NoCluster)?;
         self.wait_for_lease().await;
         // The mark of this order must know of the flushes that this node has run.
@@ -91,7 +91,7 @@ impl Backups {
     ///
     /// # Errors
     /// See [`BackupError`]. The name of a kept mark cannot be used again.
-    pub async fn name_mark(self: &Arc<Self>, name: &str, is_kept: bool) -> Result<UnixMs, BackupError> {
+    pub(crate) async fn name_mark(self: &Arc<Self>, name: &str, is_kept: bool) -> Result<UnixMs, BackupError> {
         if self.options.is_continuous {
             self.wait_for_lease().await;
             self.wait_for_archive().await?;
@@ -117,7 +117,7 @@ impl Backups {
     ///
     /// # Errors
     /// If there is no kept mark with this name, this node may not write to the archive, or the storage fails.
-    pub async fn release(&self, name: &str) -> Result<(), BackupError> {
+    pub(crate) async fn release(&self, name: &str) -> Result<(), BackupError> {
         self.wait_for_archive().await?;
         Ok(self.archive.release(name).await?)
     }

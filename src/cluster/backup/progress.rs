@@ -16,10 +16,10 @@ const PENDING_MAX: usize = 256;
 
 /// An image that is in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct ImageDone {
+pub(crate) struct ImageDone {
     /// The last entry that the image contains.
-    pub index: LogIndex,
-    pub bytes: u64,
+    pub(crate) index: LogIndex,
+    pub(crate) bytes: u64,
 }
 
 /// The progress of one chain and of its running full backup.

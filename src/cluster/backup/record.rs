@@ -14,55 +14,55 @@ const LASTING_MS: i64 = 3_600_000;
 pub struct Record {
     /// The ID in the archive's `id` object. It stays the same when the URL changes.
     pub archive: ArchiveId,
-    pub url: String,
+    pub(crate) url: String,
     /// When this archive came into use. It increases whenever the record is reset, so it also identifies that reset.
-    pub since: UnixMs,
+    pub(crate) since: UnixMs,
     /// The archive's `id` object has been written.
-    pub is_claimed: bool,
+    pub(crate) is_claimed: bool,
     /// The chain that is being written, and when it began.
     pub chain: Option<(ChainId, UnixMs)>,
     /// The last break, until a later chain has a full backup.
-    pub gap: Option<Gap>,
+    pub(crate) gap: Option<Gap>,
     /// The newest restorable point of the chains that broke. `Backups::begin_chain` does not update it.
-    pub restorable_before_gap: Option<UnixMs>,
+    pub(crate) restorable_before_gap: Option<UnixMs>,
     /// The number of chains that have broken in quick succession (see `LASTING_MS`). It delays the next full backup.
-    pub breaks: u32,
+    pub(crate) breaks: u32,
     /// The ID of a full backup that an operator has requested and that has not started.
-    pub requested: Option<UnixMs>,
-    pub running: Option<FullJob>,
+    pub(crate) requested: Option<UnixMs>,
+    pub(crate) running: Option<FullJob>,
     /// The running backup may already have taken its mark, so it cannot serve a new request.
-    pub is_sealed: bool,
-    pub last_full: Option<FullDone>,
+    pub(crate) is_sealed: bool,
+    pub(crate) last_full: Option<FullDone>,
     /// The ID of the last full backup that failed, and why.
-    pub last_failure: Option<(UnixMs, String)>,
+    pub(crate) last_failure: Option<(UnixMs, String)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct FullJob {
-    pub chain: ChainId,
+pub(crate) struct FullJob {
+    pub(crate) chain: ChainId,
     /// The start time, which is also the backup's ID. IDs are strictly increasing.
-    pub started: UnixMs,
+    pub(crate) started: UnixMs,
 }
 
 /// A full backup whose manifest is in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct FullDone {
-    pub job: FullJob,
+pub(crate) struct FullDone {
+    pub(crate) job: FullJob,
     /// The time of the backup's mark.
-    pub mark: UnixMs,
-    pub finished: UnixMs,
+    pub(crate) mark: UnixMs,
+    pub(crate) finished: UnixMs,
     /// The size of the backup's images.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The feature level that was in force.
-    pub level: u8,
+    pub(crate) level: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Gap {
-    pub chain: ChainId,
+pub(crate) struct Gap {
+    pub(crate) chain: ChainId,
     /// When the break was noticed.
-    pub at: UnixMs,
-    pub reason: String,
+    pub(crate) at: UnixMs,
+    pub(crate) reason: String,
 }
 
 impl Record {
@@ -85,12 +85,12 @@ impl Record {
         }
     }
 
-    pub fn chain_id(&self) -> Option<ChainId> {
+    pub(crate) fn chain_id(&self) -> Option<ChainId> {
         self.chain.map(|(id, _)| id)
     }
 
     /// Returns whether the current chain has a full backup, without which none of its marks can be restored.
-    pub fn has_base(&self) -> bool {
+    pub(crate) fn has_base(&self) -> bool {
         self.last_full.is_some_and(|full| Some(full.job.chain) == self.chain_id())
     }
 

@@ -10,7 +10,7 @@ use crate::runtime;
 
 impl Backups {
     /// Starts backups. A standalone server's shards must already be open. Does not wait for the storage.
-    pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
+    pub(crate) fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
         let backups = Arc::new(Self::new(archive, options, parts));
         let weak = Arc::downgrade(&backups);
         backups.archive.reject_plaintext_while(move || weak.upgrade().is_some_and(|backups| backups.is_encrypted()));
@@ -24,7 +24,7 @@ impl Backups {
     }
 
     /// Attaches the backups to the server's node, at startup or at a conversion, before the node serves clients.
-    pub fn attach(self: &Arc<Self>, node: &Arc<ClusterNode>) {
+    pub(crate) fn attach(self: &Arc<Self>, node: &Arc<ClusterNode>) {
         node.backups.get_or_init(|| Arc::downgrade(self));
         self.forget_standalone();
     }
@@ -41,7 +41,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 
 impl ClusterNode {
     /// Returns this node's backup state, if it has a `backup-url`.
-    pub fn backups(&self) -> Option<Arc<Backups>> {
+    pub(crate) fn backups(&self) -> Option<Arc<Backups>> {
         self.backups.get()?.upgrade()
     }
 }

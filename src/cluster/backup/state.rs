@@ -32,15 +32,15 @@ use crate::types::{LogIndex, ShardId, UnixMs};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The parts of a server that backups use.
-pub struct Parts {
-    pub dir: PathBuf,
-    pub settings: Arc<Settings>,
-    pub counters: Arc<Counters>,
-    pub log: Arc<SharedLog>,
+pub(crate) struct Parts {
+    pub(crate) dir: PathBuf,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) log: Arc<SharedLog>,
     /// The cluster node, if the server is part of a cluster or is later converted to one.
-    pub cluster: OptionalNode,
+    pub(crate) cluster: OptionalNode,
     /// The metadata and shards of a server that started as a standalone one.
-    pub standalone: Option<Standalone>,
+    pub(crate) standalone: Option<Standalone>,
 }
 
 /// Maximum number of segments that a node has in memory.
@@ -61,12 +61,12 @@ impl Default for UploadLimits {
 type Standalone = (Arc<Metadata>, Vec<Arc<Shard>>);
 
 /// This process's backup state.
-pub struct Backups {
-    pub archive: Arc<Archive>,
-    pub options: Options,
-    pub settings: Arc<Settings>,
-    pub counters: Arc<Counters>,
-    pub log: Arc<SharedLog>,
+pub(crate) struct Backups {
+    pub(crate) archive: Arc<Archive>,
+    pub(crate) options: Options,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) log: Arc<SharedLog>,
     pub(super) dir: PathBuf,
     cluster: OptionalNode,
     /// Cleared at the conversion to a cluster, so that it does not keep alive the replicas that later leave this node.
@@ -117,19 +117,19 @@ impl Backups {
     }
 
     /// Returns `None` on a standalone server.
-    pub fn node(&self) -> Option<&Arc<ClusterNode>> {
+    pub(crate) fn node(&self) -> Option<&Arc<ClusterNode>> {
         self.cluster.as_ref()
     }
 
     /// Returns `None` on a node that is not in a cluster yet.
-    pub fn metadata(&self) -> Option<Arc<Metadata>> {
+    pub(crate) fn metadata(&self) -> Option<Arc<Metadata>> {
         match self.node() {
             Some(node) => node.state().and(node.metadata().cloned()),
             None => self.standalone.lock().as_ref().map(|(metadata, _)| Arc::clone(metadata)),
         }
     }
 
-    pub fn replicas(&self) -> Vec<Arc<Shard>> {
+    pub(crate) fn replicas(&self) -> Vec<Arc<Shard>> {
         match self.node() {
             Some(node) => node.shards.all(),
             None => self.standalone.lock().as_ref().map(|(_, shards)| shards.clone()).unwrap_or_default(),
@@ -137,7 +137,7 @@ impl Backups {
     }
 
     /// Returns all shards of the server or cluster.
-    pub fn shard_ids(&self) -> Vec<ShardId> {
+    pub(crate) fn shard_ids(&self) -> Vec<ShardId> {
         match self.node() {
             Some(node) => node.state().map(|state| state.shards.keys().copied().collect()).unwrap_or_default(),
             None => self.replicas().iter().map(|shard| shard.id()).collect(),
@@ -145,17 +145,17 @@ impl Backups {
     }
 
     /// Returns whether this process takes marks and runs the jobs.
-    pub fn is_coordinator(&self) -> bool {
+    pub(crate) fn is_coordinator(&self) -> bool {
         let leads = || self.metadata().is_some_and(|metadata| metadata.group().read_gate());
         !self.is_ending() && (self.node().is_none() || leads())
     }
 
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.is_ending.load(Relaxed)
     }
 
     /// Ends the tasks. They outlast the rest of a planned stop, which needs them for its last mark.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.is_ending.store(true, Relaxed);
         self.wake();
     }
@@ -165,7 +165,7 @@ impl Backups {
     }
 
     /// Waits for the next `wake`, such as after a change of the record. Earlier wakes are missed, so use a timeout.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 
@@ -181,7 +181,7 @@ impl Backups {
 
 impl Backups {
     /// Returns this node's copy of the record.
-    pub fn record(&self) -> Option<Arc<Record>> {
+    pub(crate) fn record(&self) -> Option<Arc<Record>> {
         let metadata = self.metadata()?;
         let (epoch, mut cached) = (metadata.epoch(), self.cached.lock());
         if cached.0 != epoch {
@@ -197,7 +197,7 @@ impl Backups {
     }
 
     /// Returns the current chain, if the last successful check of the archive allowed this node to write.
-    pub fn chain(&self) -> Option<ChainId> {
+    pub(crate) fn chain(&self) -> Option<ChainId> {
         self.active()?.chain_id()
     }
 
@@ -207,12 +207,12 @@ impl Backups {
     }
 
     /// Returns the full backup for which leaders must upload images.
-    pub fn running_full(&self) -> Option<FullJob> {
+    pub(crate) fn running_full(&self) -> Option<FullJob> {
         self.active()?.running
     }
 
     /// Returns whether replicas must keep unarchived entries, which they do even while the storage is unreachable.
-    pub fn wants_log(&self) -> bool {
+    pub(crate) fn wants_log(&self) -> bool {
         let is_wanted = |record: Arc<Record>| record.chain.is_some();
         self.metadata().is_none() || self.record().is_some_and(is_wanted)
     }
@@ -221,7 +221,7 @@ impl Backups {
     ///
     /// # Errors
     /// If the metadata cannot be changed. The caller must not archive past the break, and should retry.
-    pub async fn break_chain(&self, chain: ChainId, why: String) -> Result<(), BackupError> {
+    pub(crate) async fn break_chain(&self, chain: ChainId, why: String) -> Result<(), BackupError> {
         let current = self.record().filter(|record| record.chain_id() == Some(chain));
         let restorable = current.as_ref().and_then(|record| self.restorable(record));
         self.change(|record| record.break_chain(chain, &why, restorable, clock::wall())).await?;
@@ -343,23 +343,23 @@ impl Backups {
     }
 
     /// Records that the archive can restore a shard up to an entry.
-    pub fn note_archived(&self, chain: ChainId, shard: ShardId, index: LogIndex) {
+    pub(crate) fn note_archived(&self, chain: ChainId, shard: ShardId, index: LogIndex) {
         self.advance(Some(chain), |progress, _| progress.note_archived(shard, index));
     }
 
     /// Returns the entry up to which any node has archived a shard, or `None` if this node does not know yet.
-    pub fn archived(&self, chain: ChainId, shard: ShardId) -> Option<LogIndex> {
+    pub(crate) fn archived(&self, chain: ChainId, shard: ShardId) -> Option<LogIndex> {
         let progress = self.progress();
         progress.archived.get(&shard).copied().filter(|_| progress.chain == Some(chain))
     }
 
     /// Returns whether any node has uploaded a shard's image for a full backup, or that backup has ended.
-    pub fn has_image(&self, job: &FullJob, shard: ShardId) -> bool {
+    pub(crate) fn has_image(&self, job: &FullJob, shard: ShardId) -> bool {
         let progress = self.progress();
         progress.full != Some(job.started) || progress.images.contains_key(&shard)
     }
 
-    pub fn note_image(&self, job: &FullJob, shard: ShardId, image: ImageDone) {
+    pub(crate) fn note_image(&self, job: &FullJob, shard: ShardId, image: ImageDone) {
         self.advance(Some(job.chain), |progress, _| {
             if progress.full == Some(job.started) {
                 progress.note_image(shard, image);
@@ -368,28 +368,28 @@ impl Backups {
     }
 
     /// Adds to the bytes that this node has uploaded for the running full backup.
-    pub fn note_image_bytes(&self, bytes: u64) {
+    pub(crate) fn note_image_bytes(&self, bytes: u64) {
         let (job, mut uploaded) = (self.running_full(), self.uploaded.lock());
         *uploaded = (job, bytes + if uploaded.0 == job { uploaded.1 } else { 0 });
     }
 
     /// Records marks, oldest first, that have been uploaded with their `meta` objects or repeat such a mark's state.
-    pub fn note_marks(&self, chain: ChainId, marks: &[Mark]) {
+    pub(crate) fn note_marks(&self, chain: ChainId, marks: &[Mark]) {
         self.advance(Some(chain), |_, pending| marks.iter().for_each(|mark| pending.push(Point::of(mark))));
     }
 
     /// Records how much of this node's log is not archived yet.
-    pub fn note_held_bytes(&self, bytes: u64) {
+    pub(crate) fn note_held_bytes(&self, bytes: u64) {
         self.held_bytes.store(bytes, Relaxed);
     }
 
     /// Returns whether segments should be uploaded at once, because a full backup or a mark is waiting for them.
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         self.exchange.is_urgent()
     }
 
     /// Makes [`is_urgent`](Self::is_urgent) true for a short time. The coordinator passes that on to the other nodes.
-    pub fn hurry(&self) {
+    pub(crate) fn hurry(&self) {
         if !self.exchange.hurry() {
             self.wake();
         }

@@ -20,24 +20,24 @@ const RETENTION_ERROR: &str = "backup/retention-error";
 
 /// One node's view of the backups. Times are in ms since the Unix epoch, and 0 means none.
 #[derive(Clone, Debug, Default)]
-pub struct BackupStatus {
+pub(crate) struct BackupStatus {
     /// The node has a `backup-url`.
-    pub is_enabled: bool,
+    pub(crate) is_enabled: bool,
     /// The time of the newest restorable point.
-    pub restorable_ms: i64,
-    pub last_full_finished_ms: i64,
-    pub last_full_bytes: u64,
-    pub running_id: i64,
+    pub(crate) restorable_ms: i64,
+    pub(crate) last_full_finished_ms: i64,
+    pub(crate) last_full_bytes: u64,
+    pub(crate) running_id: i64,
     /// Why some node cannot use the archive.
-    pub storage_error: Option<String>,
+    pub(crate) storage_error: Option<String>,
     /// Why the last chain broke, until a later chain has a full backup.
-    pub gap: Option<String>,
+    pub(crate) gap: Option<String>,
     /// The newest restorable point or the last full backup is much older than the settings intend.
-    pub is_stale: bool,
+    pub(crate) is_stale: bool,
     /// The size of the log entries that this node has and that are not archived yet.
-    pub held_log_bytes: u64,
+    pub(crate) held_log_bytes: u64,
     /// Why backups are failing. [`Self::coded_problems`] adds failed retention and a take-over by another cluster.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
     /// Another server or cluster has become the archive's writer.
     is_replaced: bool,
     is_fenced: bool,
@@ -61,7 +61,7 @@ pub struct BackupStatus {
 
 impl Backups {
     /// Returns the current status, without contacting other nodes.
-    pub fn status(&self) -> BackupStatus {
+    pub(crate) fn status(&self) -> BackupStatus {
         self.status_with(self.exchange.summary().storage_problem)
     }
 
@@ -176,7 +176,7 @@ fn age(time_ms: i64) -> String {
 
 impl BackupStatus {
     /// Returns `failing`, `off`, `starting` (until the first full backup is complete) or `ok`.
-    pub fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         match self {
             _ if !self.problems.is_empty() => "failing",
             Self { is_enabled: false, .. } => "off",
@@ -219,7 +219,7 @@ impl BackupStatus {
     }
 
     /// Returns names and values as text, with booleans as 1 and 0.
-    pub fn fields(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn fields(&self) -> Vec<(&'static str, String)> {
         let text = |value| match value {
             Value::String(text) => text,
             Value::Bool(is) => u8::from(is).to_string(),
@@ -228,12 +228,12 @@ impl BackupStatus {
         self.values().into_iter().map(|(name, value)| (name, text(value))).collect()
     }
 
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         self.values().into_iter().chain([("problems", json!(self.problems))]).collect()
     }
 
     /// Returns all problems, each with its code.
-    pub fn coded_problems(&self) -> Vec<Problem> {
+    pub(crate) fn coded_problems(&self) -> Vec<Problem> {
         let retention = Some(&self.retention_error).filter(|error| !error.is_empty()).map(|error| {
             Code::RetentionFailing.with(format_args!(
                 "backup: retention fails, so the archive grows: {error}; fix that, or set backup-retention to 0"
@@ -258,12 +258,12 @@ impl BackupStatus {
     }
 
     /// Formats the status for people, including the problems.
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         self.summary_lines().into_iter().chain(self.coded_problems().into_iter().map(|problem| problem.text)).collect()
     }
 
     /// Like `lines`, without the problems.
-    pub fn summary_lines(&self) -> Vec<String> {
+    pub(crate) fn summary_lines(&self) -> Vec<String> {
         let summary = match self.restorable_ms {
             _ if !self.is_enabled => "not configured on this node".to_owned(),
             0 => format!("{}; no full backup yet", self.url),

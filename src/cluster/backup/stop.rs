@@ -39,7 +39,7 @@ const POLL: Duration = Duration::from_millis(50);
     "the last writes are not in the backup archive ({archive}): {cause}. Keep the data directory; the next start \
      archives them"
 )]
-pub struct Unarchived {
+pub(crate) struct Unarchived {
     archive: String,
     cause: String,
 }
@@ -98,7 +98,7 @@ impl Census {
 
 impl Backups {
     /// Tells the other stopping nodes to wait for this one.
-    pub fn begin_stop(&self) {
+    pub(crate) fn begin_stop(&self) {
         *self.phase.lock() = Phase::Stopping;
     }
 
@@ -106,7 +106,7 @@ impl Backups {
     ///
     /// # Errors
     /// If that fails, and no other node can do it later.
-    pub async fn finish_stop(self: &Arc<Self>) -> Result<(), Unarchived> {
+    pub(crate) async fn finish_stop(self: &Arc<Self>) -> Result<(), Unarchived> {
         if !self.archives_writes() {
             *self.phase.lock() = Phase::Done;
             return Ok(());

@@ -16,5 +16,4 @@ pub(super) mod state;
 
 pub(super) use self::ledger::{Admission, Request};
 pub(crate) use self::snapshot_order::Cost as SnapshotCost;
-pub use self::snapshot_round::release_log;
 pub(crate) use self::snapshot_round::{Choice, SnapshotRound};

@@ -102,9 +102,3 @@ impl<'a> SnapshotRound<'a> {
         block_in_place(|| self.log.drop_spares());
     }
 }
-
-/// Purges the log entries that snapshots cover, including the tail that is normally kept for lagging replicas.
-/// Entries that a responsive follower lacks are kept, and so are unarchived ones while the disk has room.
-pub async fn release_log(node: &ClusterNode) {
-    SnapshotRound::of(node).release_log().await;
-}

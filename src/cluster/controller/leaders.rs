@@ -132,7 +132,7 @@ pub(in crate::cluster) async fn hand_over(group: &Group, candidates: Vec<NodeId>
 }
 
 /// Transfers all of this node's leaderships before it shuts down.
-pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
+pub(crate) async fn hand_everything_over(node: &Arc<ClusterNode>) {
     const TIMEOUT: Duration = Duration::from_secs(3);
     node.lifecycle.end();
     let Some(metadata) = node.metadata() else { return };

@@ -43,7 +43,7 @@ impl ClusterNode {
     /// Accepts the loss of acknowledged writes for a limited time. Elections and vote recovery proceed without
     /// unreachable nodes, and log corruption is tolerated in shards that have no other replica. Waits for the metadata,
     /// which lists this node's replicas, until `deadline`.
-    pub async fn accept_losses(&self, deadline: Instant) -> anyhow::Result<()> {
+    pub(crate) async fn accept_losses(&self, deadline: Instant) -> anyhow::Result<()> {
         *self.controller.losses_accepted_until.lock() = Some(clock::instant() + LOSSES_ACCEPTED_FOR);
         if let Some(metadata) = self.metadata() {
             metadata.group().trust_log();

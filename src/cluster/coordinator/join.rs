@@ -133,7 +133,7 @@ impl ClusterNode {
     }
 
     /// Restarts this empty node with the identity of the lost member `name`. `members` must include that member.
-    pub async fn adopt(&self, cluster: u128, name: String, members: &[NodeRecord]) -> Result<(), JoinError> {
+    pub(crate) async fn adopt(&self, cluster: u128, name: String, members: &[NodeRecord]) -> Result<(), JoinError> {
         let _one_at_a_time = self.coordinator.joining.lock().await;
         if self.bus.cluster() != 0 || self.must_stop().is_some() {
             return Err(JoinError::InOtherCluster);

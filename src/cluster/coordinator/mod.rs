@@ -3,19 +3,19 @@
 //! Each round commits its decisions as one transaction, conditional on the epoch that it read. So neither a deposed
 //! coordinator nor an operator's order can overwrite a concurrent change.
 
-pub mod balancing;
+pub(crate) mod balancing;
 pub(super) mod census;
 mod detector;
-pub mod error;
+pub(crate) mod error;
 pub(super) mod forming;
-pub mod join;
-pub mod orders;
+pub(crate) mod join;
+pub(crate) mod orders;
 mod progress;
 mod resharding;
 mod scheduler;
 mod sizing;
 pub(super) mod state;
-pub mod status;
+pub(crate) mod status;
 mod survey;
 
 use std::sync::{Arc, Weak};

@@ -294,7 +294,7 @@ impl ClusterNode {
 
     /// Describes the moves that an order would cause, and why. `zones` holds the zones of the nodes that the order
     /// adds. Fails if the order would be rejected.
-    pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, OrderError> {
+    pub(crate) async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, OrderError> {
         let mut state = self.state_for_orders(Instant::now() + TIMEOUT).await?;
         let mut survey = Survey::new(Reports::gather(self, &state).await, self);
         order.apply(&mut state, &survey.reports)?;

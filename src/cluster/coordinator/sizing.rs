@@ -2,6 +2,7 @@
 
 use super::census::Census;
 use super::survey::Survey;
+use crate::cluster::legacy::settings::forbids_transactions;
 use crate::cluster::metadata::records::{Choice, JobKind, ShardCount, Split, SplitCause};
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Health, ReplicaHealth};
@@ -67,7 +68,8 @@ pub(super) fn is_stable(state: &ClusterState, survey: &Survey) -> bool {
 pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
     let Some(before) = state.sharding.count.choice() else { return };
     let facts = facts(state, survey);
-    if facts.nodes != before.nodes || is_stable(state, survey) {
+    if facts.nodes != before.nodes || (is_stable(state, survey) && (before.shards > 1 || !forbids_transactions(state)))
+    {
         state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));
     }
 }

@@ -38,7 +38,7 @@ const SHORT_READ: Duration = Duration::from_secs(1);
 /// Executes a batch on an eligible replica and returns its replies. Commands whose slots have migrated are rerouted.
 ///
 /// There are fewer replies than requests if a script was undone, or if [`reroute`] stops early.
-pub async fn execute(
+pub(crate) async fn execute(
     node: &ClusterNode,
     target: &Target,
     batch: &mut CommandBatch,
@@ -56,7 +56,7 @@ pub async fn execute(
 ///
 /// If `takes_back` is set or the batch has an undoable script, stops before the first request that may use a second
 /// slot. The caller must execute the rest.
-pub async fn reroute(
+pub(crate) async fn reroute(
     node: &ClusterNode,
     moved: &Moved,
     batch: &CommandBatch,
@@ -109,7 +109,7 @@ pub async fn reroute(
 ///
 /// Returns `Moved`, with nothing executed, if the shard does not own all slots of the batch. Also if the shard has no
 /// leader, and the metadata shows it as deleted or assigns one of the slots elsewhere.
-pub async fn execute_at(
+pub(crate) async fn execute_at(
     node: &ClusterNode,
     target: &Target,
     batch: &mut CommandBatch,

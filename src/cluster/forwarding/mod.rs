@@ -8,10 +8,10 @@
 mod call;
 mod client;
 mod confirm;
-pub mod recovery;
-pub mod remote_probe;
-pub mod remote_wait;
-pub mod reroute;
+pub(crate) mod recovery;
+pub(crate) mod remote_probe;
+pub(crate) mod remote_wait;
+pub(crate) mod reroute;
 mod server;
 mod stalls;
 pub(super) mod state;
@@ -20,9 +20,9 @@ mod wire;
 use std::sync::Arc;
 
 pub(super) use call::connect;
-pub use client::{execute, execute_at, reroute};
+pub(crate) use client::{execute, execute_at, reroute};
 pub(crate) use confirm::confirm;
-pub use server::must_flush_messages;
+pub(crate) use server::must_flush_messages;
 
 use super::node::ClusterNode;
 use crate::runtime::spawn_on;

@@ -49,7 +49,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 
 /// Determines the outcome of an attempt that is known not to be in the log up to entry `after`. The outcome of a
 /// write without an `Attempt` is unknown.
-pub async fn recover(
+pub(crate) async fn recover(
     node: &ClusterNode,
     target: &Target,
     (attempt, after): (Option<Attempt>, LogIndex),
@@ -80,7 +80,12 @@ pub(super) async fn cancel(node: &ClusterNode, target: &Target, attempt: Attempt
 }
 
 /// Fetches the replies to work that a shard has committed. Returns an empty list if they are lost.
-pub async fn kept_replies(node: &ClusterNode, target: &Target, attempt: Attempt, until: Instant) -> Vec<Vec<u8>> {
+pub(crate) async fn kept_replies(
+    node: &ClusterNode,
+    target: &Target,
+    attempt: Attempt,
+    until: Instant,
+) -> Vec<Vec<u8>> {
     let Some(Fate::Executed { replies, .. }) = resolve(node, target, attempt, until).await else { return Vec::new() };
     node.factory.counters.outcomes.recovered.fetch_add(1, Relaxed);
     replies

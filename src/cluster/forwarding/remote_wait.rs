@@ -39,7 +39,7 @@ use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unser
 use crate::types::{LogIndex, NodeId, ShardId};
 
 /// The longest that another node's client waits here per request. Its node then repeats the request.
-pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) enum Answer {
     Over(Blocked),

@@ -33,13 +33,13 @@ const ROUNDS_BY_HINTS: u32 = 8;
 /// Unlike a claim in the metadata, a hint has no generation number, so it may be the older of the two. But it names an
 /// owner that came after the shard that gave the hint. During a hand-over, hints may form a cycle.
 #[derive(Default)]
-pub struct Hints {
+pub(crate) struct Hints {
     sent_to: BTreeMap<Slot, ShardId>,
     rounds: u32,
 }
 
 impl Hints {
-    pub fn learn(&mut self, moved: &Moved) {
+    pub(crate) fn learn(&mut self, moved: &Moved) {
         if moved.slots.is_empty() {
             self.sent_to.retain(|_, shard| *shard != moved.shard);
         }
@@ -52,13 +52,13 @@ impl Hints {
     }
 
     /// The shard to try next for a slot. Ignores a hint whose shard is deleted or not in the local metadata yet.
-    pub fn shard_of(&self, state: &ClusterState, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn shard_of(&self, state: &ClusterState, slot: Slot) -> Option<ShardId> {
         let hint = self.sent_to.get(&slot).copied().filter(|shard| state.shards.contains_key(shard));
         hint.or_else(|| state.owners.of(slot))
     }
 
     /// Starts a round, with an exponential backoff after the first few.
-    pub async fn next_round(&mut self) {
+    pub(crate) async fn next_round(&mut self) {
         if let Some(pauses) = self.rounds.checked_sub(ROUNDS_WITHOUT_PAUSE) {
             tokio::time::sleep(FORWARD_RETRY.min(Duration::from_millis(1 << pauses.min(8)))).await;
         }

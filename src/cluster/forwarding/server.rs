@@ -94,7 +94,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 
 /// Returns whether a batch's published messages must reach all nodes before its replies are sent. The client's next
 /// message may be published by another shard's leader, and must not overtake them.
-pub fn must_flush_messages(shard: &Shard, batch: &CommandBatch) -> bool {
+pub(crate) fn must_flush_messages(shard: &Shard, batch: &CommandBatch) -> bool {
     batch.may_publish() && !shard.slots.owned().is_all()
 }
 

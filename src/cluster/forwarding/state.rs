@@ -15,7 +15,7 @@ use crate::stats::striped::StripedCounter;
 pub(super) type Abandoned = (Target, Attempt, Unfenced);
 
 #[derive(Default)]
-pub struct ForwardingState {
+pub(crate) struct ForwardingState {
     replies_max_bytes: AtomicUsize,
     forwarded: AtomicU64,
     rerouted: AtomicU64,
@@ -26,26 +26,26 @@ pub struct ForwardingState {
 }
 
 impl ForwardingState {
-    pub fn set_replies_max_bytes(&self, bytes: usize) {
+    pub(crate) fn set_replies_max_bytes(&self, bytes: usize) {
         self.replies_max_bytes.store(bytes, Relaxed);
     }
 
-    pub fn forwarded_batches(&self) -> u64 {
+    pub(crate) fn forwarded_batches(&self) -> u64 {
         self.forwarded.load(Relaxed)
     }
 
     /// Returns the number of batches rerouted because their slots had migrated.
-    pub fn rerouted_batches(&self) -> u64 {
+    pub(crate) fn rerouted_batches(&self) -> u64 {
         self.rerouted.load(Relaxed)
     }
 
     #[inline]
-    pub fn count_requests(&self, count: u64, is_redirected: bool) {
+    pub(crate) fn count_requests(&self, count: u64, is_redirected: bool) {
         self.requests[usize::from(is_redirected)].add(count);
     }
 
     /// Returns the number of requests from clients that follow redirects if `is_redirected`, else from all others.
-    pub fn requests(&self, is_redirected: bool) -> u64 {
+    pub(crate) fn requests(&self, is_redirected: bool) -> u64 {
         self.requests[usize::from(is_redirected)].sum()
     }
 

@@ -1,4 +1,4 @@
 //! What a cluster needs only because an earlier release wrote its metadata.
 
 pub(super) mod encodings;
-pub mod settings;
+pub(crate) mod settings;

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::metadata::state::ClusterState;
+use crate::level::Level;
 use crate::settings::{Setting, Settings, is_removed};
 
 /// Returns the value that a cluster keeps because it was created before the setting existed, unless an operator has
 /// chosen one. The default would open ports, or change the contents of RDB files.
-pub fn kept_value(state: &ClusterState, own: &Settings, setting: Setting) -> Option<&'static str> {
+pub(crate) fn kept_value(state: &ClusterState, own: &Settings, setting: Setting) -> Option<&'static str> {
     let kept = match setting {
         Setting::ClusterUseMemberPorts if !state.began_with_member_ports => "no",
         Setting::ClusterDataScope if !state.began_with_cluster_scope => "node",
@@ -28,6 +29,13 @@ pub(in crate::cluster) fn effective(state: &ClusterState, own: &Settings) -> BTr
         }
     }
     values
+}
+
+/// Returns whether nodes of the last release may still obey `cross-shard-transactions no`. Splitting their only shard
+/// would make them refuse requests with keys of several slots.
+pub(in crate::cluster) fn forbids_transactions(state: &ClusterState) -> bool {
+    let stored = state.settings.get(Setting::CrossShardTransactions.spec().name);
+    state.level <= Level::LAST_RELEASE && stored.is_some_and(|value| value == "no")
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ const FIRST: &str = "keyspace/";
 const DEFAULT: &str = "default";
 const WANTED: &str = "keyspaces";
 
-pub fn first_values(rules: &KeyspaceRules) -> Vec<(String, Vec<u8>)> {
+pub(crate) fn first_values(rules: &KeyspaceRules) -> Vec<(String, Vec<u8>)> {
     let value = |name: &str, engine: EngineKind| (format!("{FIRST}{name}"), engine.name().as_bytes().to_vec());
     let named = rules.rules().iter().map(|rule| {
         // The conversion loses nothing, because prefixes come from a configuration file, which is text.
@@ -27,14 +27,14 @@ pub fn first_values(rules: &KeyspaceRules) -> Vec<(String, Vec<u8>)> {
     std::iter::once(value(DEFAULT, rules.default_engine())).chain(named).collect()
 }
 
-pub fn wanted_value(rules: &KeyspaceRules) -> (String, Vec<u8>) {
+pub(crate) fn wanted_value(rules: &KeyspaceRules) -> (String, Vec<u8>) {
     let mut list = Vec::new();
     rules.encode(&mut list);
     (WANTED.to_owned(), list)
 }
 
 /// Returns the list with which shards start, or `None` if none is stored yet.
-pub fn first_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
+pub(crate) fn first_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     let (mut default, mut rules) = (None, Vec::new());
     for (name, engine) in map.range(FIRST.to_owned()..).take_while(|(name, _)| name.starts_with(FIRST)) {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("damaged metadata value {name}"));
@@ -59,7 +59,7 @@ pub fn first_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
 }
 
 /// Returns the list that shards should apply, or `None` if none is stored yet.
-pub fn wanted_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
+pub(crate) fn wanted_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     match map.get(WANTED) {
         Some(list) => KeyspaceRules::decode(list).map(Some).map_err(io::Error::other),
         None => first_list(map),
@@ -67,7 +67,7 @@ pub fn wanted_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
 }
 
 /// Returns whether the initial keyspace rules are stored.
-pub fn is_noted(map: &Map) -> bool {
+pub(crate) fn is_noted(map: &Map) -> bool {
     map.contains_key(&format!("{FIRST}{DEFAULT}"))
 }
 

@@ -12,10 +12,10 @@
 //!         | version u8 = 2 | transaction, encoded by `codec`
 //! ```
 
-pub mod keyspace_records;
-pub mod owners;
+pub(crate) mod keyspace_records;
+pub(crate) mod owners;
 pub mod records;
-pub mod ring;
+pub(crate) mod ring;
 pub mod state;
 
 use std::collections::{BTreeMap, HashMap};
@@ -42,7 +42,7 @@ use crate::types::{LogIndex, NodeId, ShardId};
 const SINGLE_VERSION: u8 = 1;
 const TRANSACTION_VERSION: u8 = 2;
 /// The ID of the metadata's raft group. It is free because shards are numbered from 1.
-pub const METADATA_GROUP: ShardId = ShardId(0);
+pub(crate) const METADATA_GROUP: ShardId = ShardId(0);
 /// The name under which the map stores its own epoch.
 const EPOCH: &str = "epoch";
 /// The name under which a standalone server stores its number of shards.
@@ -77,7 +77,7 @@ pub enum MetadataError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Transaction {
     /// If set, the transaction applies only at this epoch.
-    pub epoch: Option<u64>,
+    pub(crate) epoch: Option<u64>,
     pub changes: Vec<(String, Option<Vec<u8>>)>,
     /// Assigned by the proposing node, so that it can recognize its own transactions when they are applied.
     ticket: u64,
@@ -157,7 +157,12 @@ impl Inner {
 
 impl Metadata {
     /// Opens a standalone server's group and waits until it is ready. For `seed`, see [`Self::open_group`].
-    pub async fn open(dir: PathBuf, node: NodeId, log: Arc<SharedLog>, seed: u64) -> Result<Self, MetadataError> {
+    pub(crate) async fn open(
+        dir: PathBuf,
+        node: NodeId,
+        log: Arc<SharedLog>,
+        seed: u64,
+    ) -> Result<Self, MetadataError> {
         let metadata =
             Self::open_group(GroupOptions { id: METADATA_GROUP, node, dir, log, cluster: None }, seed).await?;
         metadata.group.wait_ready().await.map_err(|error| raft_error(&error))?;
@@ -166,37 +171,37 @@ impl Metadata {
 
     /// Opens this node's replica of the group. `seed` is the first transaction ticket. It must be random, so that the
     /// tickets of different processes do not collide.
-    pub async fn open_group(options: GroupOptions, seed: u64) -> Result<Self, MetadataError> {
+    pub(crate) async fn open_group(options: GroupOptions, seed: u64) -> Result<Self, MetadataError> {
         let inner = Inner::new(seed);
         let machine = Machine { inner: Arc::clone(&inner) };
         let group = Group::open(options, machine).await?;
         Ok(Self { inner, group })
     }
 
-    pub fn group(&self) -> &Group {
+    pub(crate) fn group(&self) -> &Group {
         &self.group
     }
 
-    pub fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner.state.subscribe()
     }
 
     /// Returns this node's copy of the cluster state, which may be stale.
-    pub fn state(&self) -> Arc<ClusterState> {
+    pub(crate) fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.inner.state.borrow())
     }
 
-    pub fn get(&self, name: &str) -> Option<Vec<u8>> {
+    pub(crate) fn get(&self, name: &str) -> Option<Vec<u8>> {
         self.inner.map.read().get(name).cloned()
     }
 
     /// Returns the number of accepted transactions that this node has applied.
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.inner.state.borrow().epoch
     }
 
     /// Maps each entry whose name starts with `prefix`. `make` receives the rest of the name, and the value.
-    pub fn map_prefixed<T>(&self, prefix: &str, make: impl Fn(&str, &[u8]) -> T) -> Vec<T> {
+    pub(crate) fn map_prefixed<T>(&self, prefix: &str, make: impl Fn(&str, &[u8]) -> T) -> Vec<T> {
         let map = self.inner.map.read();
         map.range(prefix.to_owned()..)
             .map_while(|(name, value)| Some(make(name.strip_prefix(prefix)?, value)))
@@ -205,7 +210,7 @@ impl Metadata {
 
     /// Returns the current values of the names under `prefix` that changed after `epoch`, keyed by the rest of the
     /// name. Returns `None` if `epoch` is older than the kept history, or newer than the map.
-    pub fn changed_since(&self, epoch: u64, prefix: &str) -> Option<BTreeMap<String, Option<Vec<u8>>>> {
+    pub(crate) fn changed_since(&self, epoch: u64, prefix: &str) -> Option<BTreeMap<String, Option<Vec<u8>>>> {
         let (map, recent) = (self.inner.map.read(), self.inner.recent.lock());
         let names: Vec<_> = (epoch..Inner::epoch(&map)).map(|epoch| recent.get(&epoch)).collect::<Option<_>>()?;
         let current = |name: &String| Some((name.strip_prefix(prefix)?.to_owned(), map.get(name).cloned()));
@@ -230,13 +235,13 @@ impl Metadata {
     }
 
     /// Sets a value on all nodes, at any epoch. Fails like [`Self::transact`].
-    pub async fn set(&self, name: &str, value: &[u8]) -> Result<(), MetadataError> {
+    pub(crate) async fn set(&self, name: &str, value: &[u8]) -> Result<(), MetadataError> {
         self.transact(Transaction::new(None, vec![(name.to_owned(), Some(value.to_vec()))])).await
     }
 
     /// Commits a transaction, and returns once this node has applied it. Fails if this node does not lead the group,
     /// the epoch does not match, or the outcome is unknown.
-    pub async fn transact(&self, mut transaction: Transaction) -> Result<(), MetadataError> {
+    pub(crate) async fn transact(&self, mut transaction: Transaction) -> Result<(), MetadataError> {
         transaction.ticket = self.inner.tickets.fetch_add(1, Relaxed);
         let ticket = transaction.ticket;
         let mut payload = vec![TRANSACTION_VERSION];
@@ -268,7 +273,7 @@ impl Metadata {
     }
 
     /// Returns the shards' initial keyspace rules. On the first start, stores and returns `configured`.
-    pub async fn first_keyspaces(&self, configured: &KeyspaceRules) -> Result<KeyspaceRules, MetadataError> {
+    pub(crate) async fn first_keyspaces(&self, configured: &KeyspaceRules) -> Result<KeyspaceRules, MetadataError> {
         let first = keyspace_records::first_list(&self.inner.map.read()).map_err(|error| raft_error(&error))?;
         if let Some(first) = first {
             return Ok(first);
@@ -281,7 +286,7 @@ impl Metadata {
 
     /// Checks that the configured number of shards matches the stored one, and stores it on the first start. Call this
     /// before [`Self::first_keyspaces`].
-    pub async fn reconcile_shards(&self, configured: usize) -> Result<(), MetadataError> {
+    pub(crate) async fn reconcile_shards(&self, configured: usize) -> Result<(), MetadataError> {
         // Directories from versions that supported only one shard store no number.
         let is_old = || keyspace_records::is_noted(&self.inner.map.read());
         let existing = match self.get(SHARDS) {
@@ -298,21 +303,21 @@ impl Metadata {
     }
 
     /// Returns whether this metadata was created by a standalone server with one shard.
-    pub fn began_as_one_shard(&self) -> bool {
+    pub(crate) fn began_as_one_shard(&self) -> bool {
         self.get(SHARDS).is_some_and(|count| count == b"1")
     }
 
-    pub async fn snapshot(&self) -> Result<(), MetadataError> {
+    pub(crate) async fn snapshot(&self) -> Result<(), MetadataError> {
         self.group.snapshot().await.map(|_index| ()).map_err(|error| raft_error(&error))
     }
 
     /// Returns whether a live import has loaded only a part of a full sync.
-    pub fn is_loading_import(&self, hold: &ImportHold) -> bool {
+    pub(crate) fn is_loading_import(&self, hold: &ImportHold) -> bool {
         // A node may learn of the import from the metadata before it sets its hold.
         (hold.is_held() || self.state().import.is_some()) && self.get(state::IMPORT_LOADING).is_some()
     }
 
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.group.shutdown().await;
     }
 }

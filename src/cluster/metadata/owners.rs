@@ -11,10 +11,10 @@ use crate::shard::Claim;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
 /// A shard's claims in the metadata, as `(first slot, last slot, generation)` ranges.
-pub type Claims = Vec<(u16, u16, u64)>;
+pub(crate) type Claims = Vec<(u16, u16, u64)>;
 
 /// Merges one shard's claims into ranges. The slots must be in ascending order.
-pub fn claims_of(claims: impl Iterator<Item = (Slot, Claim)>) -> Claims {
+pub(crate) fn claims_of(claims: impl Iterator<Item = (Slot, Claim)>) -> Claims {
     let mut ranges = Claims::new();
     for (Slot(slot), claim) in claims {
         match ranges.last_mut() {
@@ -27,11 +27,11 @@ pub fn claims_of(claims: impl Iterator<Item = (Slot, Claim)>) -> Claims {
 
 /// The newest claim for each slot, indexed by slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Owners(Arc<[Claim]>);
+pub(crate) struct Owners(Arc<[Claim]>);
 
 impl Owners {
     /// Computes the owners from the cluster's first ring and the claims made since.
-    pub fn new(first: &Ring, claims: &BTreeMap<ShardId, Claims>) -> Self {
+    pub(crate) fn new(first: &Ring, claims: &BTreeMap<ShardId, Claims>) -> Self {
         let first = (0..SLOT_COUNT).map_while(|slot| first.owner(Slot(slot)));
         let mut newest: Vec<Claim> = first.map(|owner| Claim { generation: 0, owner }).collect();
         for (&owner, claims) in claims {
@@ -44,30 +44,30 @@ impl Owners {
     }
 
     /// Returns the newest claim to a slot, or `None` before the cluster is created.
-    pub fn claim(&self, slot: Slot) -> Option<Claim> {
+    pub(crate) fn claim(&self, slot: Slot) -> Option<Claim> {
         self.0.get(usize::from(slot.0)).copied()
     }
 
     /// Returns the owner of a slot, or `None` before the cluster is created.
-    pub fn of(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn of(&self, slot: Slot) -> Option<ShardId> {
         self.claim(slot).map(|claim| claim.owner)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (Slot, Claim)> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, Claim)> + '_ {
         self.0.iter().zip(0..).map(|(claim, slot)| (Slot(slot), *claim))
     }
 
-    pub fn slots_of(&self, shard: ShardId) -> SlotSet {
+    pub(crate) fn slots_of(&self, shard: ShardId) -> SlotSet {
         self.iter().filter(|(_, claim)| claim.owner == shard).map(|(slot, _)| slot).collect()
     }
 
     /// Returns the slots that `ring` assigns to a shard other than their owner.
-    pub fn misplaced(&self, ring: &Ring) -> SlotSet {
+    pub(crate) fn misplaced(&self, ring: &Ring) -> SlotSet {
         self.iter().filter(|(slot, claim)| ring.owner(*slot) != Some(claim.owner)).map(|(slot, _)| slot).collect()
     }
 
     /// Returns the ranges of consecutive slots with the same owner, in ascending order.
-    pub fn ranges(&self) -> Vec<SlotRange> {
+    pub(crate) fn ranges(&self) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::new();
         for (slot, Claim { owner, .. }) in self.iter() {
             match ranges.last_mut() {

@@ -9,7 +9,7 @@ use crate::types::{NodeId, ShardId};
 /// The number of digits of a node's name that are displayed.
 const SHORT_NAME: usize = 8;
 
-pub type Map = BTreeMap<String, Vec<u8>>;
+pub(crate) type Map = BTreeMap<String, Vec<u8>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NodeRecord {
@@ -27,7 +27,7 @@ impl NodeRecord {
         address(&self.host, self.bus_port)
     }
 
-    pub fn client_address(&self) -> String {
+    pub(crate) fn client_address(&self) -> String {
         address(&self.host, self.port)
     }
 
@@ -38,7 +38,7 @@ impl NodeRecord {
         (!is_loopback).then_some(&self.host)
     }
 
-    pub fn short_name(&self) -> &str {
+    pub(crate) fn short_name(&self) -> &str {
         &self.name[..SHORT_NAME.min(self.name.len())]
     }
 }
@@ -50,30 +50,30 @@ pub fn address(host: &str, port: u16) -> String {
 
 /// A restore from a backup that is in progress. Until it ends, only one connection may access the data.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct RestoreRecord {
+pub(crate) struct RestoreRecord {
     /// Identifies that connection by its server's run ID and its client ID.
-    pub owner: String,
+    pub(crate) owner: String,
     /// A description of the backup being restored.
-    pub source: String,
+    pub(crate) source: String,
 }
 
 /// A live import in progress. It blocks other writes to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ImportRecord {
+pub(crate) struct ImportRecord {
     /// The node that runs the import.
-    pub node: NodeId,
-    pub host: String,
-    pub port: u16,
+    pub(crate) node: NodeId,
+    pub(crate) host: String,
+    pub(crate) port: u16,
     /// A Unix time no later than the start of the copy.
-    pub since_ms: i64,
+    pub(crate) since_ms: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ShardRecord {
+pub(crate) struct ShardRecord {
     /// 40 hexadecimal digits.
-    pub name: String,
+    pub(crate) name: String,
     /// The voters as of the last completed move. The first is the preferred leader.
-    pub replicas: Vec<NodeId>,
+    pub(crate) replicas: Vec<NodeId>,
 }
 
 /// The rule for the number of shards.
@@ -94,11 +94,11 @@ pub enum ShardCount {
 }
 
 impl ShardCount {
-    pub fn is_automatic(self) -> bool {
+    pub(crate) fn is_automatic(self) -> bool {
         matches!(self, Self::Automatic | Self::OnDemand(_) | Self::Chosen(_))
     }
 
-    pub fn choice(self) -> Option<Choice> {
+    pub(crate) fn choice(self) -> Option<Choice> {
         if let Self::Chosen(choice) = self { Some(choice) } else { None }
     }
 }
@@ -106,31 +106,31 @@ impl ShardCount {
 /// An automatically chosen number of shards, with the history that the next decision needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Choice {
-    pub shards: usize,
+    pub(crate) shards: usize,
     /// Why there is more than one shard.
-    pub cause: Option<SplitCause>,
+    pub(crate) cause: Option<SplitCause>,
     /// A split that was not made because requests would cross shards, or because there was no traffic to judge by.
-    pub withheld: Option<Split>,
+    pub(crate) withheld: Option<Split>,
     /// The number of nodes at the time of the choice.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// The time of the last automatic change in ms, and whether it was a merge. Cleared when `nodes` changes.
-    pub last_change: Option<(i64, bool)>,
+    pub(crate) last_change: Option<(i64, bool)>,
     /// How long the conditions for a merge must last, in units of `cluster-balance-half-life`, if above the default.
     /// Does not apply while `cause` is [`SplitCause::Nodes`].
-    pub merge_age: u32,
+    pub(crate) merge_age: u32,
     /// Like `merge_age`, for a split that spreads the data onto nodes that hold none.
-    pub spread_age: u32,
+    pub(crate) spread_age: u32,
 }
 
 /// A number of shards to split into, and the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Split {
-    pub shards: usize,
-    pub cause: SplitCause,
+    pub(crate) shards: usize,
+    pub(crate) cause: SplitCause,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum SplitCause {
+pub(crate) enum SplitCause {
     /// The shards were too large.
     Size,
     /// A shard's writes kept its thread busy.
@@ -145,7 +145,7 @@ pub enum SplitCause {
 
 impl SplitCause {
     /// Returns a clause to follow "because".
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Size => "the shards outgrew cluster-shard-max-bytes",
             Self::Writes => "one shard's writes took more than half a core",
@@ -157,34 +157,34 @@ impl SplitCause {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Sharding {
-    pub count: ShardCount,
+pub(crate) struct Sharding {
+    pub(crate) count: ShardCount,
     /// The highest shard number ever allocated; 0 while the rule is [`ShardCount::AsCreated`].
-    pub last: u32,
+    pub(crate) last: u32,
     /// New shards that are not in the ring yet.
-    pub coming: BTreeSet<ShardId>,
+    pub(crate) coming: BTreeSet<ShardId>,
     /// Shards that have left the ring and are being retired.
-    pub going: BTreeSet<ShardId>,
+    pub(crate) going: BTreeSet<ShardId>,
 }
 
 /// A node's address as the node itself sees it. Others may reach it by a host name or through a port mapping.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Endpoint {
     /// Empty if the node cannot determine its IP address.
-    pub ip: String,
+    pub(crate) ip: String,
     /// The plain client port, or the TLS port if there is no plain one.
-    pub port: u16,
-    pub bus_port: u16,
+    pub(crate) port: u16,
+    pub(crate) bus_port: u16,
     /// The setting `cluster-announce-ip`.
-    pub announced_host: Option<String>,
+    pub(crate) announced_host: Option<String>,
     /// The setting `cluster-announce-port`.
-    pub announced_port: Option<u16>,
+    pub(crate) announced_port: Option<u16>,
     /// The setting `cluster-announce-bus-port`.
-    pub announced_bus_port: Option<u16>,
+    pub(crate) announced_bus_port: Option<u16>,
     /// The setting `tls-port`.
-    pub tls_port: Option<u16>,
+    pub(crate) tls_port: Option<u16>,
     /// The setting `cluster-announce-tls-port`.
-    pub announced_tls_port: Option<u16>,
+    pub(crate) announced_tls_port: Option<u16>,
 }
 
 impl Endpoint {
@@ -193,7 +193,7 @@ impl Endpoint {
     }
 
     /// The node's plain or TLS client port, if any. `recorded` is the port in its record, which may be of either kind.
-    pub fn client_port(&self, recorded: u16, is_tls: bool) -> Option<u16> {
+    pub(crate) fn client_port(&self, recorded: u16, is_tls: bool) -> Option<u16> {
         match (is_tls, self.is_for_tls(recorded)) {
             (true, true) | (false, false) => Some(recorded),
             (true, false) => self.announced_tls_port.or(self.tls_port),
@@ -228,24 +228,24 @@ impl NodeRecord {
 
 /// What the coordinator has recorded about a node. Times are in milliseconds on the cluster's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct NodeDetails {
+pub(crate) struct NodeDetails {
     /// If empty, the node's machine counts as its zone.
-    pub zone: String,
+    pub(crate) zone: String,
     /// `None` before the node's first report.
-    pub endpoint: Option<Endpoint>,
+    pub(crate) endpoint: Option<Endpoint>,
     /// When the node's current silence reached `node-timeout`.
-    pub suspect_since_ms: Option<i64>,
+    pub(crate) suspect_since_ms: Option<i64>,
     /// Whether the node has been suspect for `replica-replacement-delay`. Its replicas are then rebuilt elsewhere.
     /// No node is declared lost while more than a third of the nodes are silent.
-    pub is_lost: bool,
+    pub(crate) is_lost: bool,
     /// The end of the probation after an outage or flapping. Until then, the node is a last resort as a leader.
-    pub probation_until_ms: Option<i64>,
+    pub(crate) probation_until_ms: Option<i64>,
     /// The node's replicas that are closed or making no progress, and since when.
-    pub broken_since_ms: BTreeMap<ShardId, i64>,
+    pub(crate) broken_since_ms: BTreeMap<ShardId, i64>,
     /// The node gets no new replicas until this time, because one broke on it.
-    pub avoided_until_ms: Option<i64>,
+    pub(crate) avoided_until_ms: Option<i64>,
     /// Whether an operator cancelled the node's addition. It then gets no new replicas.
-    pub is_cordoned: bool,
+    pub(crate) is_cordoned: bool,
 }
 
 /// The reason for a move, most urgent first.
@@ -300,17 +300,17 @@ impl Move {
 
 /// A move in progress. A shard has at most one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct MoveRecord {
-    pub planned: Move,
+pub(crate) struct MoveRecord {
+    pub(crate) planned: Move,
     /// The epoch at which the move was planned. Distinguishes it from an identical earlier move.
-    pub epoch: u64,
-    pub job: u64,
+    pub(crate) epoch: u64,
+    pub(crate) job: u64,
     /// Whether the move was aborted. The shard then keeps its current voters.
-    pub is_aborted: bool,
+    pub(crate) is_aborted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum JobKind {
+pub(crate) enum JobKind {
     /// Gives the node its share of replicas and leaders.
     AddNode,
     /// Moves all replicas off the node, then removes it.
@@ -328,7 +328,7 @@ pub enum JobKind {
 }
 
 impl JobKind {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::AddNode => "add-node",
             Self::RemoveNode => "remove-node",
@@ -340,17 +340,17 @@ impl JobKind {
         }
     }
 
-    pub fn is_departure(self) -> bool {
+    pub(crate) fn is_departure(self) -> bool {
         matches!(self, Self::RemoveNode | Self::Replace(_))
     }
 
-    pub fn is_drain(self) -> bool {
+    pub(crate) fn is_drain(self) -> bool {
         matches!(self, Self::Drain(_))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum JobState {
+pub(crate) enum JobState {
     Running,
     Done,
     Cancelled,
@@ -359,16 +359,16 @@ pub enum JobState {
 /// A long-running cluster operation, such as adding a node. Its remaining work is derived from the current state, so
 /// there is nothing to resume after a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Job {
-    pub kind: JobKind,
+pub(crate) struct Job {
+    pub(crate) kind: JobKind,
     /// The node that the job concerns.
-    pub node: Option<NodeId>,
+    pub(crate) node: Option<NodeId>,
     /// That node's client address, kept because the job outlives the node's record.
-    pub address: String,
-    pub state: JobState,
-    pub moves_done: u64,
+    pub(crate) address: String,
+    pub(crate) state: JobState,
+    pub(crate) moves_done: u64,
     /// The total size of the replicas that the finished moves copied.
-    pub bytes_done: u64,
+    pub(crate) bytes_done: u64,
 }
 
 #[cfg(test)]

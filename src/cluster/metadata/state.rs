@@ -53,7 +53,7 @@ use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
 /// Values to set (`Some`) and names to remove (`None`).
-pub type Changes = Vec<(String, Option<Vec<u8>>)>;
+pub(crate) type Changes = Vec<(String, Option<Vec<u8>>)>;
 
 const CLAIMS: &str = "claims/";
 const CLIENT_NODE: &str = "cluster/client-node";
@@ -65,10 +65,10 @@ const LEVEL: &str = "cluster/level";
 const MEMBER_PORTS: &str = "cluster/member-ports";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
-pub const RESTORE: &str = "cluster/restore";
+pub(crate) const RESTORE: &str = "cluster/restore";
 /// Set from before a live import's full sync deletes the old keys until the files of all masters are loaded. The record
 /// means nothing once the import has ended, so a forced end need not remove it.
-pub const IMPORT_LOADING: &str = "cluster/import-loading";
+pub(crate) const IMPORT_LOADING: &str = "cluster/import-loading";
 const RING: &str = "cluster/ring";
 const SHARDING: &str = "cluster/sharding";
 const DETAILS: &str = "details/";
@@ -83,52 +83,52 @@ const SHARD: &str = "shard/";
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
     /// The cluster ID; `None` before the cluster is created.
-    pub id: Option<u128>,
+    pub(crate) id: Option<u128>,
     /// Incremented by every metadata change.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The recorded feature level. It is below [`Level::LAST_RELEASE`], and so below the level in force, until the
     /// upgrade of an older cluster is committed.
-    pub level: Level,
+    pub(crate) level: Level,
     /// Whether the cluster was created at a level with member ports, so that firewalls can be expected to allow them.
-    pub began_with_member_ports: bool,
+    pub(crate) began_with_member_ports: bool,
     /// Whether the cluster was created at a level where a node's RDB file holds the whole cluster's keys by default,
     /// so no tool expects only that node's keys.
-    pub began_with_cluster_scope: bool,
-    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    pub(crate) began_with_cluster_scope: bool,
+    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     /// The coordinator's record of each node. [`ClusterState::details`] supplies a default for missing entries.
-    pub details: BTreeMap<NodeId, NodeDetails>,
-    pub removed: BTreeSet<NodeId>,
+    pub(crate) details: BTreeMap<NodeId, NodeDetails>,
+    pub(crate) removed: BTreeSet<NodeId>,
     /// The number of replicas that each shard should have, if there are enough nodes.
-    pub replication_factor: usize,
-    pub moves: BTreeMap<ShardId, MoveRecord>,
-    pub jobs: BTreeMap<u64, Job>,
+    pub(crate) replication_factor: usize,
+    pub(crate) moves: BTreeMap<ShardId, MoveRecord>,
+    pub(crate) jobs: BTreeMap<u64, Job>,
     /// Whether an operator has stopped new replica moves and slot migrations from starting.
-    pub is_paused: bool,
+    pub(crate) is_paused: bool,
     /// The node at which most requests enter. It is preferred as a leader. With sites, it represents the busiest zone.
-    pub client_node: Option<NodeId>,
-    pub import: Option<ImportRecord>,
-    pub restore: Option<RestoreRecord>,
-    pub shards: BTreeMap<ShardId, ShardRecord>,
-    pub sharding: Sharding,
+    pub(crate) client_node: Option<NodeId>,
+    pub(crate) import: Option<ImportRecord>,
+    pub(crate) restore: Option<RestoreRecord>,
+    pub(crate) shards: BTreeMap<ShardId, ShardRecord>,
+    pub(crate) sharding: Sharding,
     /// The shards that have had a leader. An empty replica of one has lost its data, and must not bootstrap again
     /// unless it is the shard's only replica.
-    pub founded: BTreeSet<ShardId>,
+    pub(crate) founded: BTreeSet<ShardId>,
     /// Which shard should own which slot.
-    pub ring: Ring,
+    pub(crate) ring: Ring,
     /// The initial assignment of slots to shards.
-    pub first_ring: Ring,
+    pub(crate) first_ring: Ring,
     /// The claims that the shards' leaders have written.
-    pub claims: BTreeMap<ShardId, Claims>,
+    pub(crate) claims: BTreeMap<ShardId, Claims>,
     /// Which shard owns which slot, derived from the first ring and the claims.
-    pub owners: Owners,
-    pub settings: BTreeMap<String, String>,
+    pub(crate) owners: Owners,
+    pub(crate) settings: BTreeMap<String, String>,
     /// The shards' initial keyspace rules, and the rules that they should apply now.
-    pub keyspaces: Option<(Arc<KeyspaceRules>, Arc<KeyspaceRules>)>,
+    pub(crate) keyspaces: Option<(Arc<KeyspaceRules>, Arc<KeyspaceRules>)>,
 }
 
 impl ClusterState {
     /// Decodes the metadata. Fails if a value is corrupt or was written by a newer version.
-    pub fn read(map: &Map, epoch: u64) -> io::Result<Self> {
+    pub(crate) fn read(map: &Map, epoch: u64) -> io::Result<Self> {
         let mut state = Self { epoch, ..Self::default() };
         // Check the level first: at a newer level, every other value may have a different format.
         if let Some(level) = map.get(LEVEL) {
@@ -179,7 +179,7 @@ impl ClusterState {
     }
 
     /// Returns the changes that create a new cluster with this state.
-    pub fn creation(&self) -> io::Result<Changes> {
+    pub(crate) fn creation(&self) -> io::Result<Changes> {
         let id = self.id.ok_or_else(|| io::Error::other("the cluster has no ID"))?;
         let mut changes = self.changes_since(&Self::default())?;
         changes.push((ID.to_owned(), Some(id.to_le_bytes().to_vec())));
@@ -190,7 +190,7 @@ impl ClusterState {
 
     /// Returns the changes that turn `before` into this state. Covers the nodes, shards, ring, claims, moves, jobs and
     /// related flags, but not the level, settings, keyspaces, import, restore or additions to `founded`.
-    pub fn changes_since(&self, before: &Self) -> io::Result<Changes> {
+    pub(crate) fn changes_since(&self, before: &Self) -> io::Result<Changes> {
         let mut changes = changed_records(NODE, &before.nodes, &self.nodes)?;
         changes.extend(changed_records(DETAILS, &before.details, &self.details)?);
         changes.extend(changed_records(SHARD, &before.shards, &self.shards)?);
@@ -222,86 +222,86 @@ impl ClusterState {
         Ok(changes)
     }
 
-    pub fn details(&self, node: NodeId) -> &NodeDetails {
+    pub(crate) fn details(&self, node: NodeId) -> &NodeDetails {
         static NOTHING: LazyLock<NodeDetails> = LazyLock::new(NodeDetails::default);
         self.details.get(&node).unwrap_or(&NOTHING)
     }
 
     /// The nodes that hold a replica of a shard, including a move's target. Covers every member of the shard's group.
-    pub fn holders(&self, shard: ShardId) -> Vec<NodeId> {
+    pub(crate) fn holders(&self, shard: ShardId) -> Vec<NodeId> {
         let replicas = self.shards.get(&shard).into_iter().flat_map(|record| record.replicas.iter().copied());
         replicas.chain(self.moves.get(&shard).and_then(|record| record.planned.to)).collect()
     }
 
     /// Returns the shards that a node holds or is receiving.
-    pub fn held_by(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn held_by(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
         let kept = self.shards.iter().filter(move |(_, record)| record.replicas.contains(&node)).map(|(id, _)| *id);
         kept.chain(self.moves.iter().filter(move |(_, record)| record.planned.to == Some(node)).map(|(id, _)| *id))
     }
 
     /// Returns the shards that may own slots: all except new ones that are not in the ring yet.
-    pub fn shards_in_use(&self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn shards_in_use(&self) -> impl Iterator<Item = ShardId> {
         self.shards.keys().copied().filter(|id| !self.sharding.coming.contains(id))
     }
 
-    pub fn staying_shards(&self) -> usize {
+    pub(crate) fn staying_shards(&self) -> usize {
         self.shards.len() - self.sharding.going.len()
     }
 
     /// Whether a shard was deleted permanently. Stale metadata may miss a deletion, but never reports a false one.
-    pub fn is_retired(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_retired(&self, shard: ShardId) -> bool {
         (1..=self.sharding.last).contains(&shard.0) && !self.shards.contains_key(&shard)
     }
 
-    pub fn set_shard_count(&mut self, count: ShardCount) {
+    pub(crate) fn set_shard_count(&mut self, count: ShardCount) {
         self.sharding.count = count;
         self.sharding.last = self.shards.keys().map(|id| id.0).fold(self.sharding.last, u32::max);
     }
 
-    pub fn resharding_job(&self) -> Option<u64> {
+    pub(crate) fn resharding_job(&self) -> Option<u64> {
         self.running_job(None, |kind| kind == JobKind::Reshard)
     }
 
     /// Returns whether a resharding job is running. The balancer leaves the ring alone meanwhile.
-    pub fn is_resharding(&self) -> bool {
+    pub(crate) fn is_resharding(&self) -> bool {
         self.resharding_job().is_some()
     }
 
     /// Whether more shards would leave each node with less data. Such a split may briefly exceed `maxmemory`.
-    pub fn split_frees_memory(&self) -> bool {
+    pub(crate) fn split_frees_memory(&self) -> bool {
         let staying = self.nodes.keys().filter(|&&node| !self.is_leaving(node) && !self.details(node).is_lost);
         self.sharding.going.is_empty() && staying.count() > self.replication_factor
     }
 
     /// Returns whether a running job of this kind must wait for the current resharding to finish.
-    pub fn waits_for_resharding(&self, kind: JobKind) -> bool {
+    pub(crate) fn waits_for_resharding(&self, kind: JobKind) -> bool {
         let follows_nodes = self.sharding.count.is_automatic();
         self.is_resharding()
             && (kind == JobKind::Reshard || (follows_nodes && matches!(kind, JobKind::AddNode | JobKind::RemoveNode)))
     }
 
-    pub fn running_jobs(&self) -> impl Iterator<Item = (u64, &Job)> {
+    pub(crate) fn running_jobs(&self) -> impl Iterator<Item = (u64, &Job)> {
         self.jobs.iter().filter(|(_, job)| job.state == JobState::Running).map(|(number, job)| (*number, job))
     }
 
     /// Returns the number of a running job that has a matching kind and exactly this `node`.
-    pub fn running_job(&self, node: Option<NodeId>, is_kind: impl Fn(JobKind) -> bool) -> Option<u64> {
+    pub(crate) fn running_job(&self, node: Option<NodeId>, is_kind: impl Fn(JobKind) -> bool) -> Option<u64> {
         self.running_jobs().find(|(_, job)| job.node == node && is_kind(job.kind)).map(|(number, _)| number)
     }
 
-    pub fn begin_job(&mut self, kind: JobKind, node: Option<NodeId>) -> u64 {
+    pub(crate) fn begin_job(&mut self, kind: JobKind, node: Option<NodeId>) -> u64 {
         let number = self.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let address = node.map(|node| self.address(node)).unwrap_or_default();
         self.jobs.insert(number, Job { kind, node, address, state: JobState::Running, moves_done: 0, bytes_done: 0 });
         number
     }
 
-    pub fn is_leaving(&self, node: NodeId) -> bool {
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
         self.running_job(Some(node), JobKind::is_departure).is_some()
     }
 
     /// Returns whether a node may be chosen to lead. Others can still win an election, or take over as a last resort.
-    pub fn may_lead(&self, node: NodeId) -> bool {
+    pub(crate) fn may_lead(&self, node: NodeId) -> bool {
         let details = self.details(node);
         details.suspect_since_ms.is_none()
             && details.probation_until_ms.is_none()
@@ -357,42 +357,42 @@ impl ClusterState {
     }
 
     /// Returns the record that a node should have, given the endpoint that it reports.
-    pub fn record_at(&self, node: NodeId, endpoint: &Endpoint) -> Option<NodeRecord> {
+    pub(crate) fn record_at(&self, node: NodeId, endpoint: &Endpoint) -> Option<NodeRecord> {
         Some(self.nodes.get(&node)?.at(self.details(node).endpoint.as_ref().unwrap_or(endpoint), endpoint))
     }
 
     /// Returns a node's plain or TLS client port, if it has reported one.
-    pub fn client_port(&self, node: NodeId, is_tls: bool) -> Option<u16> {
+    pub(crate) fn client_port(&self, node: NodeId, is_tls: bool) -> Option<u16> {
         self.details(node).endpoint.as_ref()?.client_port(self.nodes.get(&node)?.port, is_tls)
     }
 
-    pub fn client_address(&self, node: NodeId, is_tls: bool) -> Option<String> {
+    pub(crate) fn client_address(&self, node: NodeId, is_tls: bool) -> Option<String> {
         Some(super::records::address(&self.nodes.get(&node)?.host, self.client_port(node, is_tls)?))
     }
 
     /// Returns a node's record with the port to advertise to a plain or TLS client.
-    pub fn record_for(&self, node: NodeId, is_tls: bool) -> Option<NodeRecord> {
+    pub(crate) fn record_for(&self, node: NodeId, is_tls: bool) -> Option<NodeRecord> {
         let record = self.nodes.get(&node)?;
         Some(NodeRecord { port: self.client_port(node, is_tls).unwrap_or(record.port), ..record.clone() })
     }
 
     /// Returns a node's client address, or its number if it has no record.
-    pub fn address(&self, node: NodeId) -> String {
+    pub(crate) fn address(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| format!("node {:016x}", node.0), NodeRecord::client_address)
     }
 
     /// Returns a node's address and short name, as `kvorum cluster status` shows them.
-    pub fn label(&self, node: NodeId) -> String {
+    pub(crate) fn label(&self, node: NodeId) -> String {
         let known = |record: &NodeRecord| format!("{} ({})", record.client_address(), record.short_name());
         self.nodes.get(&node).map_or_else(|| format!("{:016x}", node.0), known)
     }
 
-    pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &NodeRecord)> {
+    pub(crate) fn node_by_name(&self, name: &str) -> Option<(NodeId, &NodeRecord)> {
         self.nodes.iter().find(|(_, record)| record.name == name).map(|(node, record)| (*node, record))
     }
 }
 
-pub fn level_value(level: Level) -> (String, Vec<u8>) {
+pub(crate) fn level_value(level: Level) -> (String, Vec<u8>) {
     (LEVEL.to_owned(), vec![level.0])
 }
 
@@ -458,11 +458,11 @@ fn changed_records<K: Key, V: Encode + PartialEq>(
     gone.chain(changed.map(|(key, value)| Ok((key.name(prefix), Some(crate::codec::encode(value)?))))).collect()
 }
 
-pub fn founded_name(shard: ShardId) -> String {
+pub(crate) fn founded_name(shard: ShardId) -> String {
     shard.name(FOUNDED)
 }
 
-pub fn setting_name(setting: &str) -> String {
+pub(crate) fn setting_name(setting: &str) -> String {
     format!("{SETTING}{setting}")
 }
 
@@ -471,7 +471,7 @@ fn prefixed<'m>(map: &'m Map, prefix: &'m str) -> impl Iterator<Item = (&'m Stri
 }
 
 /// Parses a node's number from the first 16 digits of its name.
-pub fn node_number(name: &str) -> Option<NodeId> {
+pub(crate) fn node_number(name: &str) -> Option<NodeId> {
     // 0 is reserved for "no node".
     u64::from_str_radix(name.get(..16)?, 16).ok().filter(|&number| number > 0).map(NodeId)
 }

@@ -10,7 +10,7 @@ use crate::codec::DecodeError;
 use crate::storage::StorageError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum AssignError {
+pub(crate) enum AssignError {
     #[error("the metadata keeps changing concurrently")]
     Contended,
     #[error(transparent)]

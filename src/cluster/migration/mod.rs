@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub(super) use delays::describe_delays;
 pub(super) use durable::sync_majority;
-pub use error::AssignError;
+pub(crate) use error::AssignError;
 
 use self::leader::Leader;
 use crate::cluster::metadata::Transaction;
@@ -42,7 +42,7 @@ use crate::types::{ShardId, SlotSet};
 impl ClusterNode {
     /// Assigns slots to a shard in the ring. They then migrate, or are withdrawn after repeated failures, like the
     /// balancer's migrations.
-    pub async fn want_slots(&self, slots: &SlotSet, shard: ShardId) -> Result<(), AssignError> {
+    pub(crate) async fn want_slots(&self, slots: &SlotSet, shard: ShardId) -> Result<(), AssignError> {
         let deadline = tokio::time::Instant::now() + messages::TIMEOUT;
         while tokio::time::Instant::now() < deadline {
             let state = self.current_state().await?;

@@ -18,19 +18,19 @@ const SECRET_FILE: &str = "cluster-secret";
      local user the data: restart all nodes together with the same cluster-secret (generate one with 'openssl rand \
      -hex 32')"
 )]
-pub struct Unguarded;
+pub(crate) struct Unguarded;
 
-pub struct Access {
+pub(crate) struct Access {
     /// `None` if the bus is not encrypted.
-    pub tls: Option<Tls>,
+    pub(crate) tls: Option<Tls>,
     /// Empty if the cluster has no secret.
-    pub secrets: Secrets,
+    pub(crate) secrets: Secrets,
 }
 
 impl Access {
     /// Loads the credentials from the settings and the files that they name. Fails if a file is unusable, or if other
     /// machines could use the bus without authentication.
-    pub fn load(settings: &Settings) -> anyhow::Result<Self> {
+    pub(crate) fn load(settings: &Settings) -> anyhow::Result<Self> {
         let access = Self { tls: load_tls(settings)?, secrets: load_secrets(settings)? };
         if settings.bool(Setting::ClusterEnabled) {
             access.check_not_exposed(settings)?;
@@ -41,7 +41,7 @@ impl Access {
     /// Reloads the secrets for a standalone server that becomes a node. `tls` is the configuration that it loaded at
     /// startup. Fails if a file is unusable, or if an unauthenticated bus would be reachable from other machines or
     /// bypass the clients' passwords.
-    pub fn load_for_conversion(settings: &Settings, tls: Option<Tls>, has_users: bool) -> anyhow::Result<Self> {
+    pub(crate) fn load_for_conversion(settings: &Settings, tls: Option<Tls>, has_users: bool) -> anyhow::Result<Self> {
         let access = Self { tls, secrets: load_secrets(settings)? };
         anyhow::ensure!(
             access.is_guarded() || (!has_users && access.check_not_exposed(settings).is_ok()),
@@ -53,7 +53,7 @@ impl Access {
     }
 
     /// Returns whether the bus will be authenticated, without reading any file: a secret may come from a pipe.
-    pub fn is_configured(settings: &Settings) -> bool {
+    pub(crate) fn is_configured(settings: &Settings) -> bool {
         settings.bool(Setting::TlsCluster)
             || [Setting::ClusterSecret, Setting::ClusterSecretFile].iter().any(|it| !settings.string(*it).is_empty())
             || settings.dir().join(SECRET_FILE).exists()
@@ -88,7 +88,7 @@ fn unauthenticated_bus_error(host: &str) -> String {
     )
 }
 
-pub fn bus_host(settings: &Settings) -> String {
+pub(crate) fn bus_host(settings: &Settings) -> String {
     settings.bind_addresses().into_iter().next().map_or_else(|| "0.0.0.0".to_owned(), |address| address.host)
 }
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::errors::NodeError;
-pub use super::questions::{KeyspaceStatus, Question, ReplicaStatus, Reply};
+pub(crate) use super::questions::Reply;
+pub(crate) use super::questions::{KeyspaceStatus, Question, ReplicaStatus};
 use super::{ClusterNode, services};
 use crate::bus::{Answer, Class, Handler, Incoming, Target};
 use crate::clock;
@@ -62,7 +63,7 @@ pub(in crate::cluster) fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaS
 }
 
 impl ClusterNode {
-    pub async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, NodeError> {
+    pub(crate) async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, NodeError> {
         if node == self.number {
             return answer(self, question.clone()).await;
         }
@@ -234,7 +235,7 @@ fn not_leader(leader: Option<NodeId>) -> Result<Reply, NodeError> {
 }
 
 /// Executes a request about a shard on its local replica. Fails if the request does not apply to a shard.
-pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, NodeError> {
+pub(crate) async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, NodeError> {
     match question {
         Question::HasIndexes { count, .. } => Ok(Reply::HasIndexes(shard.search.built_count() >= *count)),
         Question::Keys { db, .. } => {

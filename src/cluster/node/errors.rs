@@ -5,11 +5,11 @@ use std::io;
 use super::questions::Reply;
 use crate::bus::BusError;
 use crate::cluster::metadata::MetadataError;
-pub use crate::command::error::OUT_OF_MEMORY;
+pub(crate) use crate::command::error::OUT_OF_MEMORY;
 use crate::datadir::DataDirError;
 use crate::level::UnknownLevel;
 use crate::raft::MembershipError;
-pub use crate::resp::error_kind::{NO_LEADER, REPLIES_OVER_LIMIT, REPLY_TOO_LONG};
+pub(crate) use crate::resp::error_kind::{NO_LEADER, REPLIES_OVER_LIMIT, REPLY_TOO_LONG};
 use crate::storage::StorageError;
 
 #[derive(Debug, thiserror::Error)]
@@ -54,13 +54,14 @@ pub enum NodeError {
     Storage(#[from] StorageError),
 }
 
-pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is being migrated; the command was not executed";
-pub const TOO_LARGE: &str = "ERR the commands are too large to be sent to the shard's leader; they were not executed";
+pub(crate) const STILL_MIGRATING: &str = "TRYAGAIN The slot is being migrated; the command was not executed";
+pub(crate) const TOO_LARGE: &str =
+    "ERR the commands are too large to be sent to the shard's leader; they were not executed";
 pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader was lost after the read had taken more than a second; it is not sent to \
     another";
 /// The error for reads that panicked on the leader. They are not retried, because another leader would panic too.
 pub(in crate::cluster) const PANICKED: &str =
     "ERR the command failed with an internal error; see the log of the shard's leader";
 
-pub const UNKNOWN: &str =
+pub(crate) const UNKNOWN: &str =
     "ERR outcome unknown: the connection to the shard's leader was lost; the command may or may not be executed";

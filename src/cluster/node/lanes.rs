@@ -12,7 +12,7 @@ use crate::shard::outcomes::{Attempt, Position};
 
 /// This node's lanes for one shard. A lane is a random ID that is used for one request at a time.
 #[derive(Default)]
-pub struct Lanes {
+pub(crate) struct Lanes {
     /// The last ID of each idle lane. The most recent lane is reused first, so that replicas can drop the others.
     free: Mutex<Vec<RequestId>>,
     /// The leader's last reported term and applied index.
@@ -24,7 +24,7 @@ pub struct Lanes {
 }
 
 /// A lane in use. Replicas keep its last attempt's outcome at least until the lane is dropped or the outcome expires.
-pub struct Lane {
+pub(crate) struct Lane {
     lanes: Arc<Lanes>,
     last: RequestId,
 }
@@ -63,7 +63,7 @@ impl Lanes {
 }
 
 impl Lane {
-    pub fn attempt(&mut self, sent_at: Position, is_forwarded: bool) -> Attempt {
+    pub(crate) fn attempt(&mut self, sent_at: Position, is_forwarded: bool) -> Attempt {
         self.last.sequence += 1;
         Attempt { id: self.last, sent_at, is_forwarded }
     }

@@ -23,24 +23,24 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 #[derive(Clone)]
-pub enum Replica {
+pub(crate) enum Replica {
     Here(Arc<Shard>),
     At(NodeId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoLeader {
+pub(crate) enum NoLeader {
     TimedOut,
     /// The shard is retired, or the request now belongs to another shard.
     Moved,
 }
 
-pub struct LeaderSearch<'a> {
+pub(crate) struct LeaderSearch<'a> {
     /// `None` on a standalone server.
     node: Option<&'a ClusterNode>,
     target: Cow<'a, Target>,
     /// The deadline for retries. It does not apply to the first attempt.
-    pub until: Instant,
+    pub(crate) until: Instant,
     waits_for_fences: bool,
     /// The node whose attempt failed last, and the leader that it named.
     missed: (Option<NodeId>, Option<NodeId>),
@@ -53,7 +53,7 @@ pub struct LeaderSearch<'a> {
 impl<'a> LeaderSearch<'a> {
     /// Starts a search. It finds no leader while a write that this node has abandoned could still take effect, so that
     /// the write cannot take effect after the new request.
-    pub fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
+    pub(crate) fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
         let target = Cow::Borrowed(target);
         Self { node, target, until, waits_for_fences: true, missed: (None, None), paused: None, asked_at: None }
     }
@@ -72,7 +72,7 @@ impl<'a> LeaderSearch<'a> {
 
     /// Calls likely leaders until one responds. `call` must return an error only if a retry is safe, with the leader's
     /// ID if it has learned it. A caller whose request changes between attempts uses `next` and `missed` directly.
-    pub async fn call_leader<T, F>(mut self, mut call: impl FnMut(Replica) -> F) -> Result<T, NoLeader>
+    pub(crate) async fn call_leader<T, F>(mut self, mut call: impl FnMut(Replica) -> F) -> Result<T, NoLeader>
     where
         F: Future<Output = Result<T, Option<NodeId>>>,
     {
@@ -87,7 +87,7 @@ impl<'a> LeaderSearch<'a> {
 
     /// Returns the next replica to try, after a backoff. Once the search has taken longer than a leadership transfer,
     /// `has_moved` is checked, and ends the search if it returns `true`.
-    pub async fn next(&mut self, has_moved: impl Fn() -> bool) -> Result<Replica, NoLeader> {
+    pub(crate) async fn next(&mut self, has_moved: impl Fn() -> bool) -> Result<Replica, NoLeader> {
         loop {
             match self.paused {
                 None => self.paused = Some(Duration::ZERO),
@@ -144,7 +144,7 @@ impl<'a> LeaderSearch<'a> {
     }
 
     /// Records that a replica did not respond as the leader. `leader` is the leader that it named, if any.
-    pub fn missed(&mut self, replica: &Replica, leader: Option<NodeId>) {
+    pub(crate) fn missed(&mut self, replica: &Replica, leader: Option<NodeId>) {
         self.restart_after_slow_attempt();
         self.missed = (None, leader);
         if let Replica::At(node) = *replica {
@@ -168,7 +168,7 @@ impl<'a> LeaderSearch<'a> {
     }
 
     /// Starts an attempt of a write on a replica, with the leader's latest known term and index.
-    pub fn attempt(&self, lane: &mut Lane, replica: &Replica) -> Attempt {
+    pub(crate) fn attempt(&self, lane: &mut Lane, replica: &Replica) -> Attempt {
         let leader = match replica {
             Replica::Here(shard) => return lane.attempt(Position::of(shard), false),
             Replica::At(leader) => *leader,

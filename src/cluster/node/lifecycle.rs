@@ -4,14 +4,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 #[derive(Default)]
-pub struct Lifecycle {
+pub(crate) struct Lifecycle {
     is_loading: AtomicBool,
     is_ending: AtomicBool,
     is_removal_reported: AtomicBool,
 }
 
 impl Lifecycle {
-    pub fn set_loading(&self, is_loading: bool) {
+    pub(crate) fn set_loading(&self, is_loading: bool) {
         self.is_loading.store(is_loading, Relaxed);
     }
 

@@ -17,44 +17,44 @@ const AWAITED_MAX: Duration = Duration::from_secs(3);
 
 /// The ports on which a node behaves as a member of a Redis Cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct MemberPorts {
-    pub plain: Option<u16>,
-    pub tls: Option<u16>,
+pub(crate) struct MemberPorts {
+    pub(crate) plain: Option<u16>,
+    pub(crate) tls: Option<u16>,
 }
 
 impl MemberPorts {
-    pub fn get(self, is_tls: bool) -> Option<u16> {
+    pub(crate) fn get(self, is_tls: bool) -> Option<u16> {
         if is_tls { self.tls } else { self.plain }
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Listing {
+pub(crate) struct Listing {
     /// `cluster-announce-hostname`; may be empty.
-    pub hostname: String,
+    pub(crate) hostname: String,
     /// The node's member ports, as clients reach them.
-    pub member_ports: MemberPorts,
+    pub(crate) member_ports: MemberPorts,
 }
 
 /// This node's listing, and those received from other nodes.
 #[derive(Default)]
-pub struct Listings {
+pub(crate) struct Listings {
     nodes: RwLock<VecMap<NodeId, Listing>>,
     awaited_since: Mutex<VecMap<NodeId, Instant>>,
     bound: RwLock<MemberPorts>,
 }
 
 impl Listings {
-    pub fn of(&self, node: NodeId) -> Option<Listing> {
+    pub(crate) fn of(&self, node: NodeId) -> Option<Listing> {
         self.nodes.read().get(&node).cloned()
     }
 
-    pub fn member_ports(&self, node: NodeId) -> Option<MemberPorts> {
+    pub(crate) fn member_ports(&self, node: NodeId) -> Option<MemberPorts> {
         self.nodes.read().get(&node).map(|listing| listing.member_ports)
     }
 
     /// Whether a node's listing is missing and the wait for it has not timed out. The first such call starts the wait.
-    pub fn is_awaited(&self, node: NodeId) -> bool {
+    pub(crate) fn is_awaited(&self, node: NodeId) -> bool {
         self.member_ports(node).is_none()
             && self.awaited_since.lock().entry(node).or_insert_with(clock::instant).elapsed() < AWAITED_MAX
     }
@@ -64,12 +64,12 @@ impl Listings {
     }
 
     /// Returns the member ports on which this process listens or last listened. Connections can outlive their listener.
-    pub fn bound(&self) -> MemberPorts {
+    pub(crate) fn bound(&self) -> MemberPorts {
         *self.bound.read()
     }
 
     /// Must be called before these ports accept their first connection.
-    pub fn set_bound(&self, ports: MemberPorts) {
+    pub(crate) fn set_bound(&self, ports: MemberPorts) {
         *self.bound.write() = ports;
     }
 }

@@ -8,7 +8,7 @@ use crate::resp::{Protocol, Reply, ReplyReader};
 
 /// How to merge replies. If any part is an error, so is the result; for writes, see [`error_of_write`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merge {
+pub(crate) enum Merge {
     /// Every part is `+OK`.
     Ok,
     Sum,
@@ -25,7 +25,7 @@ pub enum Merge {
 }
 
 impl Merge {
-    pub fn of(combine: Combine, args: &[&[u8]]) -> Self {
+    pub(crate) fn of(combine: Combine, args: &[&[u8]]) -> Self {
         match combine {
             Combine::Ok => Self::Ok,
             Combine::Sum => Self::Sum,
@@ -36,17 +36,17 @@ impl Merge {
     }
 
     /// Returns the merge for a KEYRANGE request. The shards validate its options.
-    pub fn range(args: &[&[u8]]) -> Self {
+    pub(crate) fn range(args: &[&[u8]]) -> Self {
         let KeyRangeOptions { limit, reverse, with_values } = KeyRangeOptions::parse(args).unwrap_or_default();
         Self::Range { limit, reverse, with_values }
     }
 }
 
 /// A number that identifies a shard within the request, and that shard's reply.
-pub type Part<'a> = (u16, &'a [u8]);
+pub(crate) type Part<'a> = (u16, &'a [u8]);
 
 /// Appends the merged reply, and returns whether it is an error. `routes` maps each key to its part.
-pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol, out: &mut Vec<u8>) -> bool {
+pub(crate) fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol, out: &mut Vec<u8>) -> bool {
     let mut reply = Reply::new(out, protocol);
     let mut errors = parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error());
     if let Some(error) = errors.next() {
@@ -105,7 +105,7 @@ pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol,
 
 /// Returns the error for a split write if any part failed. Other parts may have been executed, so one part's error
 /// cannot be passed on if it says whether the command was executed.
-pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
+pub(crate) fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
     let errors = || parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error()).map(String::from_utf8_lossy);
     let first = errors().next()?;
     let find = |is_wanted: fn(ErrorKind) -> bool| errors().find(|error| is_wanted(ErrorKind::of(error)));

@@ -4,30 +4,30 @@
 //! - A node's work follows from the metadata alone, and every step is idempotent.
 //! - A node belongs to one cluster for the lifetime of its data directory.
 
-pub mod access;
+pub(crate) mod access;
 pub(super) mod addresses;
 pub(super) mod allocator;
-pub mod ask;
+pub(crate) mod ask;
 pub(super) mod closed;
-pub mod errors;
-pub mod lanes;
-pub mod leader;
+pub(crate) mod errors;
+pub(crate) mod lanes;
+pub(crate) mod leader;
 mod lifecycle;
-pub mod listings;
-pub mod merge;
+pub(crate) mod listings;
+pub(crate) mod merge;
 mod open;
 pub(crate) mod outage;
 mod own_listing;
-pub mod pause;
+pub(crate) mod pause;
 mod peers;
 mod questions;
 pub(super) mod reports;
-pub mod roles;
+pub(crate) mod roles;
 pub mod router;
 pub(super) mod services;
-pub mod shard_factory;
+pub(crate) mod shard_factory;
 pub(super) mod slow_peers;
-pub mod subscriber;
+pub(crate) mod subscriber;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -88,14 +88,14 @@ pub struct ClusterNode {
     pub(super) server: OnceLock<Weak<dyn subscriber::Subscriber>>,
     /// Notified when the metadata has been opened.
     pub(super) joined: Notify,
-    pub lifecycle: Lifecycle,
+    pub(crate) lifecycle: Lifecycle,
     pub shards: OpenReplicas,
     pub(super) closed: Closed,
     pub(super) peers: Peers,
     slow_peers: SlowPeers,
-    pub listings: Listings,
+    pub(crate) listings: Listings,
     pub(super) reachability: Mutex<Reachability>,
-    pub forwarding: ForwardingState,
+    pub(crate) forwarding: ForwardingState,
     pub(super) pauses: pause::Pauses,
     pub(super) shared: SharedState,
     pub(super) capacity: CapacityState,
@@ -113,11 +113,11 @@ pub struct OptionalNode(Arc<OnceLock<Option<Arc<ClusterNode>>>>);
 
 impl OptionalNode {
     /// Sets the node. A no-op if it is already set.
-    pub fn set(&self, node: Arc<ClusterNode>) {
+    pub(crate) fn set(&self, node: Arc<ClusterNode>) {
         self.0.get_or_init(|| Some(node));
     }
 
-    pub fn share(&self) -> Self {
+    pub(crate) fn share(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
@@ -226,7 +226,7 @@ impl ClusterNode {
     }
 
     /// Whether a stored replica has yet to be opened or to replay its log. Replicas that have failed do not count.
-    pub fn is_starting(&self) -> bool {
+    pub(crate) fn is_starting(&self) -> bool {
         let (state, failed) = (self.state(), self.closed.reasons());
         let is_due = |id| !failed.contains_key(&id) && state.as_ref().is_none_or(|state| self.keeps(state, id));
         self.closed.known().into_iter().any(|id| self.shard(id).map_or_else(|| is_due(id), |it| !it.has_replayed()))
@@ -241,17 +241,17 @@ impl ClusterNode {
     }
 
     /// A shard's target from the local metadata, even if no routing table has it yet. `None` for an unknown shard.
-    pub fn newest_target(&self, id: ShardId) -> Option<Target> {
+    pub(crate) fn newest_target(&self, id: ShardId) -> Option<Target> {
         let state = self.state().filter(|state| state.shards.contains_key(&id))?;
         Some(self.target(&state, id))
     }
 
-    pub fn is_deleted(&self, id: ShardId) -> bool {
+    pub(crate) fn is_deleted(&self, id: ShardId) -> bool {
         self.state().is_some_and(|state| !state.shards.contains_key(&id))
     }
 
     /// Returns the shard led by this node that owns a slot or is about to take it, if any.
-    pub fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
         let has_slot =
             |shard: &Shard| shard.is_leader() && (shard.slots.owns(slot) || shard.slots.is_about_to_take(slot));
         self.shards.find(has_slot)
@@ -271,7 +271,7 @@ impl ClusterNode {
     }
 
     /// Returns the problems that only this node can detect.
-    pub fn own_problems(&self) -> Vec<Problem> {
+    pub(crate) fn own_problems(&self) -> Vec<Problem> {
         let node_timeout = Duration::from_millis(self.factory.settings.unsigned(Setting::NodeTimeout));
         let mut found = Vec::from_iter(self.troubles().iter().map(|text| Code::ReplicaFailed.with(text)));
         if self.lifecycle.is_loading() {
@@ -305,17 +305,17 @@ impl ClusterNode {
         self.lifecycle.is_ending()
     }
 
-    pub fn is_connected(&self, node: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         node == self.number || self.bus.is_connected(node)
     }
 
-    pub fn is_down(&self, node: NodeId) -> bool {
+    pub(crate) fn is_down(&self, node: NodeId) -> bool {
         let is_silent = || self.last_heard_ms(node).is_none_or(|at| crate::clock::now().0 - at >= DOWN_AFTER_MS);
         node != self.number && self.peers.is_away(node) && (is_silent() || !self.bus.is_connected(node))
     }
 
     /// Returns when another node last answered a liveness poll, or sent or answered a probe, in Unix ms.
-    pub fn last_heard_ms(&self, node: NodeId) -> Option<i64> {
+    pub(crate) fn last_heard_ms(&self, node: NodeId) -> Option<i64> {
         self.peers.last_heard_ms(node)
     }
 

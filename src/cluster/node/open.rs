@@ -13,7 +13,7 @@ pub struct OpenReplicas(RwLock<VecMap<ShardId, Arc<Shard>>>);
 
 impl OpenReplicas {
     /// Returns the open replicas, ordered by shard ID.
-    pub fn all(&self) -> Vec<Arc<Shard>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Shard>> {
         self.0.read().values().cloned().collect()
     }
 

@@ -10,7 +10,7 @@ use crate::settings::Setting;
 impl ClusterNode {
     /// Updates this node's listing. If clients may be unable to reach an `open` port because of NAT or port mapping,
     /// returns the setting that would announce it.
-    pub fn list_itself(&self, state: &ClusterState, open: MemberPorts) -> Option<Setting> {
+    pub(crate) fn list_itself(&self, state: &ClusterState, open: MemberPorts) -> Option<Setting> {
         let (settings, endpoint) = (&self.factory.settings, addresses::endpoint(self));
         let record = state.record_at(self.number, &endpoint)?;
         let is_behind_nat = record.host.parse().is_ok_and(|ip: IpAddr| {

@@ -15,9 +15,9 @@ pub(in crate::cluster) const IN_FLIGHT_MS: i64 = 1000;
 #[derive(Clone, Copy, Encode, Decode)]
 pub struct ClientPause {
     /// When the pause ends, in the cluster's time.
-    pub until_ms: i64,
+    pub(crate) until_ms: i64,
     /// Whether reads wait too.
-    pub holds_reads: bool,
+    pub(crate) holds_reads: bool,
 }
 
 /// A CLIENT PAUSE, or an UNPAUSE if `pause` is `None`, as it is sent to all nodes.

@@ -11,7 +11,7 @@ use crate::shard::SentTo;
 use crate::types::SlotSet;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Question {
+pub(crate) enum Question {
     /// Returns the status of the node's replicas.
     Replicas,
     /// To a shard's leader: returns the number of keys in a database.
@@ -100,30 +100,30 @@ pub enum Reply {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KeyspaceStatus {
     /// The encoded keyspace rules in the node's configuration.
-    pub configured: Vec<u8>,
+    pub(crate) configured: Vec<u8>,
     /// For each shard that the node leads and that is still applying the cluster's rules: its progress in thousandths.
-    pub moving: BTreeMap<u32, u16>,
+    pub(crate) moving: BTreeMap<u32, u16>,
     /// Why one of those shards is stalled.
-    pub trouble: Option<String>,
+    pub(crate) trouble: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaStatus {
-    pub term: u64,
+    pub(crate) term: u64,
     /// The leader's ID, or 0 if it is unknown.
-    pub leader: u64,
+    pub(crate) leader: u64,
     /// Whether the replica is the leader and may serve reads.
-    pub leads: bool,
-    pub last_log: u64,
-    pub applied: u64,
+    pub(crate) leads: bool,
+    pub(crate) last_log: u64,
+    pub(crate) applied: u64,
     /// Whether the replica may have lost entries and has not caught up.
-    pub untrusted: bool,
+    pub(crate) untrusted: bool,
     /// Whether the replica stopped with an error, or cannot be opened.
-    pub stopped: bool,
+    pub(crate) stopped: bool,
     /// The approximate number of keys in database 0.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// On the leader: each member's match index, by node.
-    pub matched: BTreeMap<u64, u64>,
+    pub(crate) matched: BTreeMap<u64, u64>,
 }
 
 impl ReplicaStatus {

@@ -13,20 +13,20 @@ use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId};
 
 /// A shard's leader and replicas, as known to this node.
-pub struct Placement {
+pub(crate) struct Placement {
     /// `None` if the leader is unknown or down.
-    pub leader: Option<NodeId>,
+    pub(crate) leader: Option<NodeId>,
     /// The nodes that hold the shard. The first is listed as its primary: the leader, or else a replica at which
     /// requests can wait for the next leader.
-    pub replicas: Vec<NodeId>,
+    pub(crate) replicas: Vec<NodeId>,
 }
 
-pub struct Roles {
-    pub shards: BTreeMap<ShardId, Placement>,
+pub(crate) struct Roles {
+    pub(crate) shards: BTreeMap<ShardId, Placement>,
     /// For each primary, the other nodes that hold all its shards.
-    pub copies: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    pub(crate) copies: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// Maps each replica to its primary.
-    pub follows: BTreeMap<NodeId, NodeId>,
+    pub(crate) follows: BTreeMap<NodeId, NodeId>,
 }
 
 impl Roles {
@@ -49,18 +49,18 @@ impl Roles {
         Self { shards, copies, follows }
     }
 
-    pub fn primary(&self, shard: ShardId) -> Option<NodeId> {
+    pub(crate) fn primary(&self, shard: ShardId) -> Option<NodeId> {
         self.shards.get(&shard)?.replicas.first().copied()
     }
 
-    pub fn replicas(&self, primary: NodeId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn replicas(&self, primary: NodeId) -> impl Iterator<Item = NodeId> {
         self.follows.iter().filter(move |(_, followed)| **followed == primary).map(|(node, _)| *node)
     }
 }
 
 impl ClusterNode {
     /// Derives the roles from the leaders of `shards`, which are the shards that own slots.
-    pub fn roles(&self, state: &ClusterState, shards: impl Iterator<Item = ShardId>) -> Roles {
+    pub(crate) fn roles(&self, state: &ClusterState, shards: impl Iterator<Item = ShardId>) -> Roles {
         let down: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|node| self.is_down(*node)).into_set();
         let place = |shard: ShardId| {
             let record = state.shards.get(&shard)?;

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::lanes::{Lane, Lanes};
 use super::merge::Merge;
 use crate::clock;
-pub use crate::command::error::CROSS_SLOT;
+pub(crate) use crate::command::error::CROSS_SLOT;
 use crate::command::{CommandSpec, Shards, keys_of, slot_of_only_key};
 use crate::raft::Role;
 use crate::shard::Shard;
@@ -66,39 +66,39 @@ impl Heard {
         self.failed_us.load(Ordering::Relaxed)
     }
 
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         Some(NodeId(self.leader.load(Ordering::Relaxed))).filter(|node| node.0 != 0)
     }
 
-    pub fn note_memory(&self, is_over: bool) {
+    pub(crate) fn note_memory(&self, is_over: bool) {
         self.is_over_memory.store(is_over, Ordering::Relaxed);
     }
 
-    pub fn note_transit(&self, is_in_transit: bool) {
+    pub(crate) fn note_transit(&self, is_in_transit: bool) {
         self.is_in_transit.store(is_in_transit, Ordering::Relaxed);
     }
 
-    pub fn is_in_transit(&self) -> bool {
+    pub(crate) fn is_in_transit(&self) -> bool {
         self.is_in_transit.load(Ordering::Relaxed)
     }
 
-    pub fn note_term(&self, term: u64) {
+    pub(crate) fn note_term(&self, term: u64) {
         self.term.store(term, Ordering::Relaxed);
     }
 
-    pub fn note(&self, leader: NodeId) {
+    pub(crate) fn note(&self, leader: NodeId) {
         self.leader.store(leader.0, Ordering::Relaxed);
     }
 
     /// Records that a node did not respond or is not the leader, so that another is tried next.
-    pub fn note_in_vain(&self, node: NodeId) {
+    pub(crate) fn note_in_vain(&self, node: NodeId) {
         let _ = self.leader.compare_exchange(node.0, 0, Ordering::Relaxed, Ordering::Relaxed);
         self.failed_attempts.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl Target {
-    pub fn single(shard: Arc<Shard>) -> Self {
+    pub(crate) fn single(shard: Arc<Shard>) -> Self {
         Self { id: shard.id(), local: Some(shard), replicas: Vec::new(), heard: Arc::default() }
     }
 
@@ -121,30 +121,30 @@ impl Target {
 
     /// Returns the local replica if it may execute commands right now, without contacting another node.
     #[inline]
-    pub fn serving(&self) -> Option<&Arc<Shard>> {
+    pub(crate) fn serving(&self) -> Option<&Arc<Shard>> {
         self.local.as_ref().filter(|shard| self.replicas.is_empty() || (shard.leads() && self.heard.lanes.are_fenced()))
     }
 
     /// Takes a `Lane`, which gives IDs to a write's attempts. `None` on a standalone server.
     #[inline]
-    pub fn lane(&self) -> Option<Lane> {
+    pub(crate) fn lane(&self) -> Option<Lane> {
         (!self.replicas.is_empty()).then(|| self.heard.lanes.take())
     }
 
     /// Returns whether this node, `own`, should have a complete replica.
-    pub fn is_kept_by(&self, own: NodeId) -> bool {
+    pub(crate) fn is_kept_by(&self, own: NodeId) -> bool {
         self.replicas.contains(&own) && (!self.heard.is_in_transit() || self.serving().is_some())
     }
 
     /// Returns whether the local replica may serve a read even if it is not the leader.
-    pub fn may_read_here(&self, policy: ReadPolicy) -> bool {
+    pub(crate) fn may_read_here(&self, policy: ReadPolicy) -> bool {
         let can_catch_up = || self.local.as_ref().is_none_or(|shard| !shard.log.is_disk_stalled());
         policy.any_replica()
             && !self.heard.is_in_transit()
             && (policy == ReadPolicy::Stale || (self.heard.lanes.are_fenced() && can_catch_up()))
     }
 
-    pub fn known_leader(&self) -> Option<NodeId> {
+    pub(crate) fn known_leader(&self) -> Option<NodeId> {
         self.leader_by_raft().unwrap_or_else(|| self.heard.leader())
     }
 
@@ -161,11 +161,11 @@ impl Target {
     }
 
     /// Whether the leader is on another node and over its memory limit, so that it rejects commands that may allocate.
-    pub fn is_over_memory_elsewhere(&self) -> bool {
+    pub(crate) fn is_over_memory_elsewhere(&self) -> bool {
         self.heard.is_over_memory.load(Ordering::Relaxed) && self.local.as_ref().is_none_or(|shard| !shard.is_leader())
     }
 
-    pub fn heard(&self) -> &Heard {
+    pub(crate) fn heard(&self) -> &Heard {
         &self.heard
     }
 
@@ -196,7 +196,7 @@ pub struct Router {
     is_undivided: bool,
 }
 
-pub enum Route<'a> {
+pub(crate) enum Route<'a> {
     /// On the shard at this position.
     One(usize),
     /// On several shards, each with its own arguments.
@@ -209,20 +209,20 @@ pub enum Route<'a> {
 
 pub struct Split<'a> {
     /// Each part's shard position and arguments.
-    pub parts: Parts<'a, usize>,
+    pub(crate) parts: Parts<'a, usize>,
     /// The shard position of each key.
-    pub routes: SmallVec<[u16; 16]>,
-    pub how: Merge,
+    pub(crate) routes: SmallVec<[u16; 16]>,
+    pub(crate) how: Merge,
 }
 
-pub type Args<'a> = SmallVec<[&'a [u8]; 8]>;
+pub(crate) type Args<'a> = SmallVec<[&'a [u8]; 8]>;
 
 /// The parts of a command, each with the owner of its keys.
-pub type Parts<'a, Owner> = SmallVec<[(Owner, Args<'a>); 4]>;
+pub(crate) type Parts<'a, Owner> = SmallVec<[(Owner, Args<'a>); 4]>;
 
 /// Splits a command by the owners of its keys. Each item of `keys` is a key followed by its arguments. Returns the
 /// parts, and the index of each key's part.
-pub fn split_by_key<'a: 'k, 'k, Owner: PartialEq>(
+pub(crate) fn split_by_key<'a: 'k, 'k, Owner: PartialEq>(
     name: &'a [u8],
     keys: impl Iterator<Item = &'k [&'a [u8]]>,
     owner_of: impl Fn(Slot) -> Owner,
@@ -284,12 +284,12 @@ impl Router {
     /// Returns whether one shard owns all slots and will keep them. Every command is then routed to that shard,
     /// whatever the slots of its keys.
     #[inline]
-    pub fn is_undivided(&self) -> bool {
+    pub(crate) fn is_undivided(&self) -> bool {
         self.is_undivided
     }
 
     /// Returns a number that increases with every new table.
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.epoch
     }
 
@@ -302,7 +302,7 @@ impl Router {
         self.targets.is_empty()
     }
 
-    pub fn targets(&self) -> &[Target] {
+    pub(crate) fn targets(&self) -> &[Target] {
         &self.targets
     }
 
@@ -320,16 +320,16 @@ impl Router {
         self.targets.iter().filter_map(Target::local)
     }
 
-    pub fn extent(&self, position: usize) -> (Slot, usize) {
+    pub(crate) fn extent(&self, position: usize) -> (Slot, usize) {
         self.extents[position]
     }
 
     #[inline]
-    pub fn position_of(&self, slot: Slot) -> usize {
+    pub(crate) fn position_of(&self, slot: Slot) -> usize {
         usize::from(self.slots[usize::from(slot.0)])
     }
 
-    pub fn slots_at(&self, position: usize) -> SlotSet {
+    pub(crate) fn slots_at(&self, position: usize) -> SlotSet {
         let all = self.sets.get_or_init(|| {
             let mut all = vec![SlotSet::new(); self.len()];
             (0..SLOT_COUNT).map(Slot).for_each(|slot| all[self.position_of(slot)].insert(slot));
@@ -343,19 +343,19 @@ impl Router {
         if self.targets.len() == 1 { 0 } else { self.position_of(slot_of(key)) }
     }
 
-    pub fn shard_of_key(&self, key: &[u8]) -> Option<&Arc<Shard>> {
+    pub(crate) fn shard_of_key(&self, key: &[u8]) -> Option<&Arc<Shard>> {
         if self.is_empty() { None } else { self.target(self.position_of_key(key)).local() }
     }
 
     /// Routes a read or a write. The caller must have checked its arity.
     #[inline]
-    pub fn route<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
+    pub(crate) fn route<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         self.route_noting(spec, args, &mut None)
     }
 
     /// Like `route`, but also stores the slot in `only` if routing finds that all keys share one.
     #[inline]
-    pub fn route_noting<'a>(
+    pub(crate) fn route_noting<'a>(
         &self,
         spec: &'static CommandSpec,
         args: &[&'a [u8]],
@@ -417,7 +417,7 @@ impl Router {
     }
 }
 
-pub const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
+pub(crate) const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
 
 #[cfg(test)]
 mod tests {

@@ -18,26 +18,26 @@ use crate::storage::KeyspaceRules;
 use crate::storage::rows::RowOptions;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 
-pub const OPENING_MAX: usize = 8;
+pub(crate) const OPENING_MAX: usize = 8;
 /// The address space for the memory maps of all B+ tree engines together: half of a process's address space.
 const BTREE_MAPS_MAX_BYTES: u64 = 1 << 46;
 const LSM_WRITE_BUFFER_MIN_BYTES: usize = 64 * 1024;
 
 #[derive(Clone)]
-pub struct ShardFactory {
-    pub settings: Arc<Settings>,
-    pub dir: PathBuf,
-    pub log: Arc<SharedLog>,
+pub(crate) struct ShardFactory {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) dir: PathBuf,
+    pub(crate) log: Arc<SharedLog>,
     /// The keyspaces in this node's configuration.
-    pub rules: Arc<KeyspaceRules>,
-    pub counters: Arc<Counters>,
-    pub pubsub: Arc<PubSub>,
+    pub(crate) rules: Arc<KeyspaceRules>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) pubsub: Arc<PubSub>,
 }
 
 impl ShardFactory {
     /// Opens the shards of a standalone server, a few at a time. Each replays its part of the log. `first` holds their
     /// initial keyspace rules. If one shard fails to open, the others are closed again, and the error names the shard.
-    pub async fn open_all(
+    pub(crate) async fn open_all(
         &self,
         node: NodeId,
         shards: &[ShardId],
@@ -70,7 +70,7 @@ impl ShardFactory {
 
     /// Opens this node's replica of a shard, given its initial keyspace rules and slots. File descriptors and address
     /// space are divided by `count`, the node's expected number of replicas. On error, nothing is left open.
-    pub async fn open_replica(
+    pub(crate) async fn open_replica(
         &self,
         node: NodeId,
         id: ShardId,
@@ -81,7 +81,7 @@ impl ShardFactory {
         Shard::open(ShardOptions { first_slots, ..self.options(node, id, first, count, Some(cluster)) }).await
     }
 
-    pub fn dir_of(&self, id: ShardId) -> PathBuf {
+    pub(crate) fn dir_of(&self, id: ShardId) -> PathBuf {
         self.dir.join(format!("shard-{}", id.0))
     }
 
@@ -90,7 +90,7 @@ impl ShardFactory {
     }
 
     /// Returns the shards that have a directory, even a partly deleted one.
-    pub fn stored(&self) -> std::io::Result<Vec<ShardId>> {
+    pub(crate) fn stored(&self) -> std::io::Result<Vec<ShardId>> {
         let number = |path: PathBuf| crate::datadir::shard_of(path.file_name()?.to_str()?).filter(|_| path.is_dir());
         std::fs::read_dir(&self.dir)?.filter_map(|entry| entry.map(|entry| number(entry.path())).transpose()).collect()
     }
@@ -123,7 +123,7 @@ impl ShardFactory {
 }
 
 /// Returns the number of log entries after which a shard takes a snapshot. A setting of 0 means no limit.
-pub fn snapshot_log_entries(settings: &Settings) -> u64 {
+pub(crate) fn snapshot_log_entries(settings: &Settings) -> u64 {
     match settings.unsigned(Setting::SnapshotLogEntries) {
         0 => u64::MAX,
         entries => entries,
@@ -131,7 +131,7 @@ pub fn snapshot_log_entries(settings: &Settings) -> u64 {
 }
 
 /// Fails if a shard has keys in a database that the `databases` setting would hide.
-pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Result<()> {
+pub(crate) fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Result<()> {
     let databases = shared(settings).databases;
     let highest = shards.iter().filter_map(|shard| {
         let store = shard.replica();
@@ -148,7 +148,7 @@ pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Re
     }
 }
 
-pub fn shared(settings: &Settings) -> Shared {
+pub(crate) fn shared(settings: &Settings) -> Shared {
     Shared {
         events: EventFilter::parse(&settings.string(Setting::NotifyKeyspaceEvents)),
         databases: u16::try_from(settings.int(Setting::Databases)).unwrap_or(u16::MAX),

@@ -38,13 +38,13 @@ pub enum ClientQuestion {
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Redirected {
     /// The receiving client's ID.
-    pub target: u64,
+    pub(crate) target: u64,
     /// Identifies the stream of messages.
-    pub relay: u64,
+    pub(crate) relay: u64,
     /// The push messages in RESP3. Empty in a heartbeat.
-    pub pushes: Vec<u8>,
+    pub(crate) pushes: Vec<u8>,
     /// Whether the redirection has ended.
-    pub is_last: bool,
+    pub(crate) is_last: bool,
 }
 
 /// The server, as the cluster layer sees it.

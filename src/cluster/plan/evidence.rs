@@ -28,17 +28,17 @@ pub(in crate::cluster) struct LoadReport {
 }
 
 #[derive(Clone, Debug, Encode, Decode)]
-pub struct BusyKey {
+pub(crate) struct BusyKey {
     /// The key, truncated to [`crate::limits::HOT_KEY_MAX_BYTES`].
-    pub key: Vec<u8>,
-    pub slot: u16,
-    pub shard: ShardId,
+    pub(crate) key: Vec<u8>,
+    pub(crate) slot: u16,
+    pub(crate) shard: ShardId,
     /// Commands per second.
-    pub operations: u64,
+    pub(crate) operations: u64,
     /// The key's fraction of the total load.
-    pub share: f64,
+    pub(crate) share: f64,
     /// Whether the key alone causes a large part of a node's load, which balancing cannot divide.
-    pub is_hot: bool,
+    pub(crate) is_hot: bool,
 }
 
 #[derive(Default)]

@@ -11,7 +11,7 @@ use crate::raft::Members;
 use crate::types::NodeId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     AddLearner(NodeId),
     /// Makes these members the voters, and the others learners.
     ChangeVoters(BTreeSet<NodeId>),
@@ -26,7 +26,7 @@ pub enum Step {
 /// Returns the next step for `leader`. `wanted` lists the desired voters, better leaders first. The nodes in
 /// `followers` must be members, voting or not. A `healthy` member responds, has lost no entries and is nearly
 /// caught up.
-pub fn next_step(
+pub(crate) fn next_step(
     leader: NodeId,
     now: &Members,
     (wanted, followers): (&[NodeId], &BTreeSet<NodeId>),

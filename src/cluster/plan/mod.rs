@@ -26,12 +26,12 @@ mod view;
 mod voters;
 
 pub use leaders::plan_leaders;
-pub use members::{Step, next_step};
+pub(crate) use members::{Step, next_step};
 pub use replicas::plan_moves;
-pub use shards::{
+pub(crate) use shards::{
     Capacity, choose_retiring, fewest_shards, ideal_shards, place_shards, room_for_new_shards, wanted_shards,
 };
-pub use shortfalls::{UnmetMove, unmet_moves};
-pub use space::{DataSize, Purpose, Room, Space, memory_to_load};
+pub(crate) use shortfalls::unmet_moves;
+pub(crate) use space::{DataSize, Purpose, Room, Space, memory_to_load};
 pub use view::{NodeView, ShardView, View};
-pub use voters::{METADATA_VOTERS_MAX, plan_voters};
+pub(crate) use voters::{METADATA_VOTERS_MAX, plan_voters};

@@ -21,16 +21,16 @@ const SHARD_CORES: usize = 2;
 
 /// A node that is neither leaving the cluster nor cordoned.
 #[derive(Clone, Copy, Debug)]
-pub struct Capacity<'a> {
+pub(crate) struct Capacity<'a> {
     /// `None` for nodes on the loopback interface, which count as one machine here.
-    pub machine: Option<&'a str>,
+    pub(crate) machine: Option<&'a str>,
     /// The cores that the node uses; `None` while it does not respond.
-    pub cores: Option<usize>,
+    pub(crate) cores: Option<usize>,
 }
 
 /// Returns the number of shards that keeps all cores of `nodes` busy. It is rounded up to a multiple of the node count,
 /// so that every node leads equally many.
-pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
+pub(crate) fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
     let mut machines = BTreeMap::<Option<&str>, usize>::new();
     for node in nodes {
         let cores = machines.entry(node.machine).or_default();
@@ -41,12 +41,12 @@ pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
 }
 
 /// Returns the number of shards for spreading the data: 1 if that gives every node a replica, otherwise one per node.
-pub fn fewest_shards(nodes: usize, replicas: usize) -> usize {
+pub(crate) fn fewest_shards(nodes: usize, replicas: usize) -> usize {
     if nodes <= replicas { 1 } else { nodes.min(SHARDS_MAX) }
 }
 
 /// Returns [`ideal_shards`] if `now` shards are far too few or too many, else `now`. Never shrinks if a node is silent.
-pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
+pub(crate) fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     let ideal = ideal_shards(nodes);
     let are_too_few = now < nodes.len().min(ideal) || now * 3 < ideal * 2;
     let are_too_many = now > ideal * 2 && nodes.iter().all(|node| node.cores.is_some());
@@ -57,7 +57,7 @@ pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
 ///
 /// A new shard gets an equal share of all data, and a node regains what its other replicas give up. But the memory for
 /// the empty replicas must be free now.
-pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space, BTreeMap<NodeId, Space>) {
+pub(crate) fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space, BTreeMap<NodeId, Space>) {
     let (count, all) = (count as u64, (view.shards.len() + count) as u64);
     let share = |of: fn(DataSize) -> Space, shard: &ShardView| of(shard.data).scaled(1, all);
     let data: Space = view.shards.values().map(|shard| share(DataSize::occupied, shard)).sum();
@@ -85,7 +85,7 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
 
 /// Places new shards, and returns the replicas of each with the leader first. Returns `None` if too few nodes accept
 /// replicas and have space, because a migration must not reduce a slot's replica count.
-pub fn place_shards(view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
+pub(crate) fn place_shards(view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
     place(view.clone(), new, false).or_else(|| place(view, new, true))
 }
 
@@ -124,7 +124,7 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
 }
 
 /// Picks `count` shards to retire: first those with the most replicas on leaving nodes, then the newest.
-pub fn choose_retiring(view: &View, count: usize) -> Vec<ShardId> {
+pub(crate) fn choose_retiring(view: &View, count: usize) -> Vec<ShardId> {
     let is_leaving = |node: &&NodeId| view.nodes.get(node).is_some_and(|it| it.evacuated == Some(Reason::Leaving));
     let mut shards: Vec<ShardId> = view.shards.keys().copied().collect();
     shards.sort_by_cached_key(|id| Reverse((view.shards[id].replicas.iter().filter(is_leaving).count(), *id)));

@@ -9,16 +9,16 @@ use crate::types::NodeId;
 
 /// A move that would be planned if its receiver had more space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnmetMove {
-    pub planned: Move,
+pub(crate) struct UnmetMove {
+    pub(crate) planned: Move,
     /// The space that the move needs on the receiver.
-    pub needed: Space,
+    pub(crate) needed: Space,
     /// The receiver's spare space after the preceding moves.
-    pub spare: Space,
+    pub(crate) spare: Space,
 }
 
 /// Returns the moves that are still wanted after `plan`, but whose receiver has no space.
-pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
+pub(crate) fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
     let mut unlimited = view.clone();
     for node in unlimited.nodes.values_mut() {
         (node.room, node.takes_replicas) = (Room::default(), node.takes_replicas || node.is_full);

@@ -19,39 +19,39 @@ const MARGIN_BASE_MAX_BYTES: u64 = 20 << 30;
 /// An amount of memory and disk space. Arithmetic saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Space {
-    pub memory_bytes: u64,
-    pub disk_bytes: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) disk_bytes: u64,
 }
 
 impl Space {
-    pub const UNLIMITED: Self = Self { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
+    pub(crate) const UNLIMITED: Self = Self { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
 
-    pub fn disk(disk_bytes: u64) -> Self {
+    pub(crate) fn disk(disk_bytes: u64) -> Self {
         Self { memory_bytes: 0, disk_bytes }
     }
 
-    pub fn fits_in(self, room: Self) -> bool {
+    pub(crate) fn fits_in(self, room: Self) -> bool {
         self.memory_bytes <= room.memory_bytes && self.disk_bytes <= room.disk_bytes
     }
 
     /// Combines two amounts resource by resource.
-    pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+    pub(crate) fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             memory_bytes: combine(self.memory_bytes, other.memory_bytes),
             disk_bytes: combine(self.disk_bytes, other.disk_bytes),
         }
     }
 
-    pub fn scaled(self, numerator: u64, denominator: u64) -> Self {
+    pub(crate) fn scaled(self, numerator: u64, denominator: u64) -> Self {
         self.zip(self, |bytes, _| scale(bytes, numerator, denominator))
     }
 
     /// Describes what a node with only `room` lacks for this amount, and the remedy. The text follows the node's name.
-    pub fn describe_lack(self, room: Self) -> String {
+    pub(crate) fn describe_lack(self, room: Self) -> String {
         self.describe_lack_or(room, "add a node")
     }
 
-    pub fn describe_lack_or(self, room: Self, last_resort: &str) -> String {
+    pub(crate) fn describe_lack_or(self, room: Self, last_resort: &str) -> String {
         let (what, needed, spare, remedy) = if self.memory_bytes > room.memory_bytes {
             ("memory", self.memory_bytes, room.memory_bytes, "raise maxmemory or add memory")
         } else {
@@ -91,15 +91,15 @@ impl Sum for Space {
 /// The size of a replica's data, by engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataSize {
-    pub hash_bytes: u64,
-    pub lsm_bytes: u64,
-    pub btree_bytes: u64,
+    pub(crate) hash_bytes: u64,
+    pub(crate) lsm_bytes: u64,
+    pub(crate) btree_bytes: u64,
     /// The bytes that compression saves in the files. A copy of the replica is not compressed.
-    pub compression_saved_bytes: u64,
+    pub(crate) compression_saved_bytes: u64,
 }
 
 impl DataSize {
-    pub fn row_bytes(self) -> u64 {
+    pub(crate) fn row_bytes(self) -> u64 {
         self.lsm_bytes + self.btree_bytes
     }
 
@@ -109,17 +109,17 @@ impl DataSize {
     }
 
     /// The space taken in the long run. Hash data needs disk space for a snapshot, and as much again for the log.
-    pub fn occupied(self) -> Space {
+    pub(crate) fn occupied(self) -> Space {
         Space { memory_bytes: self.hash_bytes, disk_bytes: 2 * self.hash_bytes + self.row_bytes() }
     }
 
     /// Returns the space that a node regains when the data migrates away. A B+ tree's file is assumed not to shrink.
-    pub fn released(self) -> Space {
+    pub(crate) fn released(self) -> Space {
         Self { btree_bytes: 0, ..self }.occupied()
     }
 
     /// The space needed to receive a replica. Rows are on disk twice: in the incoming copy and in the engine.
-    pub fn to_copy(self) -> Space {
+    pub(crate) fn to_copy(self) -> Space {
         Space {
             memory_bytes: EMPTY_REPLICA_MEMORY_BYTES + memory_to_load(self.hash_bytes, self.row_bytes()),
             disk_bytes: 2 * (self.hash_bytes + self.row_bytes()) + self.compression_saved_bytes,
@@ -127,14 +127,14 @@ impl DataSize {
     }
 
     /// Returns the space that a leader needs to send a replica. With a disk engine, it first writes all data to a file.
-    pub fn to_send(self) -> Space {
+    pub(crate) fn to_send(self) -> Space {
         let file_bytes = self.hash_bytes + self.row_bytes() + self.compression_saved_bytes;
         Space::disk(if self.row_bytes() > 0 { file_bytes } else { 0 })
     }
 }
 
 /// Returns the memory that a replica needs to load this much data into the hash engine and the disk engines.
-pub fn memory_to_load(hash_bytes: u64, row_bytes: u64) -> u64 {
+pub(crate) fn memory_to_load(hash_bytes: u64, row_bytes: u64) -> u64 {
     hash_bytes + hash_bytes / ESTIMATE_ERROR_DIVISOR + row_bytes.min(UNWRITTEN_ROWS_BYTES)
 }
 
@@ -155,15 +155,15 @@ pub enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     /// The free space, minus what the next snapshot and, in a `View`, the moves and migrations in flight will use.
-    pub free: Space,
+    pub(crate) free: Space,
     /// The memory limit, and the size of the disk.
-    pub limit: Space,
+    pub(crate) limit: Space,
     /// How much the node will grow once slot ownership matches the ring.
-    pub growth: Space,
+    pub(crate) growth: Space,
     /// The data that a node may receive before it evicts keys: half of the machine's free memory. 0 unless it evicts.
-    pub cache_intake_bytes: u64,
+    pub(crate) cache_intake_bytes: u64,
     /// The memory beyond the limit that a split may use for a while. 0 unless a split would free memory on the node.
-    pub overdraft_bytes: u64,
+    pub(crate) overdraft_bytes: u64,
 }
 
 impl Default for Room {
@@ -174,11 +174,11 @@ impl Default for Room {
 
 impl Room {
     /// Returns a capacity of exactly `free`, with no margins.
-    pub fn exactly(free: Space) -> Self {
+    pub(crate) fn exactly(free: Space) -> Self {
         Self { free, limit: Space::default(), growth: Space::default(), cache_intake_bytes: 0, overdraft_bytes: 0 }
     }
 
-    pub fn margin(&self, purpose: Purpose) -> Space {
+    pub(crate) fn margin(&self, purpose: Purpose) -> Space {
         let percent = match purpose {
             Purpose::Temporary => Space { memory_bytes: 2, disk_bytes: 5 },
             Purpose::Required => Space { memory_bytes: 5, disk_bytes: 5 },
@@ -188,18 +188,18 @@ impl Room {
     }
 
     /// Returns the space that new shards may use as a last resort, by evicting keys or using the overdraft.
-    pub fn spare_for_split(&self) -> Space {
+    pub(crate) fn spare_for_split(&self) -> Space {
         let spare = self.spare_by_evicting(Purpose::Temporary);
         Space { memory_bytes: spare.memory_bytes.max(self.overdraft_bytes), ..spare }
     }
 
     /// Returns the space that may be used as a last resort, at the cost of evicting keys.
-    pub fn spare_by_evicting(&self, purpose: Purpose) -> Space {
+    pub(crate) fn spare_by_evicting(&self, purpose: Purpose) -> Space {
         let spare = self.spare(purpose);
         Space { memory_bytes: spare.memory_bytes.max(self.cache_intake_bytes), ..spare }
     }
 
-    pub fn spare(&self, purpose: Purpose) -> Space {
+    pub(crate) fn spare(&self, purpose: Purpose) -> Space {
         let spare = self.free - self.margin(purpose);
         if purpose == Purpose::Optional { spare - self.growth } else { spare }
     }

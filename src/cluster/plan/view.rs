@@ -62,7 +62,7 @@ pub(super) fn purpose_of(reason: Reason) -> Purpose {
 }
 
 impl View {
-    pub fn staying(&self) -> usize {
+    pub(crate) fn staying(&self) -> usize {
         self.nodes.values().filter(|node| node.evacuated != Some(Reason::Leaving)).count()
     }
 

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use super::view::{NodeView, View};
 use crate::types::NodeId;
 
-pub const METADATA_VOTERS_MAX: usize = 5;
+pub(crate) const METADATA_VOTERS_MAX: usize = 5;
 /// The fewest voters that a plan aims for, if that many nodes stay. To reach this number, a voter that should be
 /// evacuated is kept, because it may come back.
 const VOTERS_KEPT: usize = 3;
 
 /// Returns the desired voters of the metadata group: spread over the zones, and keeping those in `now` where possible.
-pub fn plan_voters(view: &View, now: &BTreeSet<NodeId>) -> Vec<NodeId> {
+pub(crate) fn plan_voters(view: &View, now: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let mut voters: Vec<NodeId> = Vec::new();
     while voters.len() < METADATA_VOTERS_MAX {
         let is_short = voters.len() < VOTERS_KEPT.min(view.staying());

@@ -20,7 +20,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 /// Announces a key in the background. The announcement is repeated while the client blocks, so a lost one is tolerated.
-pub fn announce(node: &Arc<ClusterNode>, key: KeyHash) {
+pub(crate) fn announce(node: &Arc<ClusterNode>, key: KeyHash) {
     let mut unsent = node.factory.counters.awaited.unsent.lock();
     unsent.push(key);
     if unsent.len() == 1 {

@@ -10,7 +10,7 @@ use crate::codec;
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-pub const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let handler = node.frame_handler(move |node, incoming| {
@@ -25,17 +25,17 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
     node.bus.serve(services::CLIENTS, handler);
 }
 
-pub fn live_peers(node: &ClusterNode) -> Vec<NodeId> {
+pub(crate) fn live_peers(node: &ClusterNode) -> Vec<NodeId> {
     let state = node.state().unwrap_or_default();
     state.nodes.keys().copied().filter(|&peer| peer != node.number && !node.is_down(peer)).collect()
 }
 
 /// Sends a request to a peer. Returns `None` if the call fails or times out.
-pub async fn ask(node: &ClusterNode, peer: NodeId, question: &ClientQuestion) -> Option<Vec<Vec<u8>>> {
+pub(crate) async fn ask(node: &ClusterNode, peer: NodeId, question: &ClientQuestion) -> Option<Vec<Vec<u8>>> {
     ask_within(node, peer, question, Class::Publish, TIMEOUT).await
 }
 
-pub async fn ask_within(
+pub(crate) async fn ask_within(
     node: &ClusterNode,
     peer: NodeId,
     question: &ClientQuestion,
@@ -47,7 +47,7 @@ pub async fn ask_within(
 }
 
 /// Sends a request to all live peers, and concatenates the responses that arrive.
-pub async fn ask_all(node: &ClusterNode, question: &ClientQuestion) -> Vec<Vec<u8>> {
+pub(crate) async fn ask_all(node: &ClusterNode, question: &ClientQuestion) -> Vec<Vec<u8>> {
     let asking = Vec::from_iter(live_peers(node).into_iter().map(|peer| ask(node, peer, question)));
     join_all(asking).await.into_iter().flatten().flatten().collect()
 }

@@ -24,7 +24,7 @@ const CONNECTION_CHECK: Duration = Duration::from_millis(50);
 impl ClusterNode {
     /// Waits until the nodes for which `is_counted` holds have the messages that were counted for them. Returns the
     /// nodes that have not confirmed them.
-    pub async fn confirm_messages(&self, is_counted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    pub(crate) async fn confirm_messages(&self, is_counted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut peers = self.factory.pubsub.unconfirmed_peers();
         peers.retain(|&(id, _)| is_counted(id));
         if peers.is_empty() {
@@ -36,7 +36,7 @@ impl ClusterNode {
 
     /// Waits until a crash of this node cannot lose the messages of scripts and blocks unnoticed. Returns false if that
     /// is impossible, because no other node responds.
-    pub async fn secure_messages(&self) -> bool {
+    pub(crate) async fn secure_messages(&self) -> bool {
         let (pubsub, deadline) = (&self.factory.pubsub, Instant::now() + ISOLATION_MAX);
         let mut late = self.confirm_messages(|_| true).await;
         if late.is_empty() || !Level::CONFIRMED_MESSAGES.is_in_force() {

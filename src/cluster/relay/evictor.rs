@@ -99,7 +99,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-pub struct Evictor {
+pub(crate) struct Evictor {
     settings: Arc<Settings>,
     rules: KeyspaceRules,
     counters: Arc<Counters>,
@@ -108,12 +108,12 @@ pub struct Evictor {
 }
 
 impl Evictor {
-    pub fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: OptionalNode) -> Self {
+    pub(crate) fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: OptionalNode) -> Self {
         Self { rules: settings.keyspace_rules(), settings, counters, cluster, refusals: Seldom::default() }
     }
 
     /// Evicts keys whenever the memory budget demands it, until the server shuts down.
-    pub async fn run(self, server: Weak<dyn Subscriber>) {
+    pub(crate) async fn run(self, server: Weak<dyn Subscriber>) {
         let budget = &self.counters.budget;
         loop {
             budget.demanded.notified().await;

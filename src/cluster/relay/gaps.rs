@@ -23,7 +23,7 @@ const CUT_OFF_ROUNDS: u32 = 20;
 
 impl ClusterNode {
     /// Makes all nodes disconnect the subscribers that may have missed a message or notification from a failed node.
-    pub fn report_unsent(&self, channels: &Channels) {
+    pub(crate) fn report_unsent(&self, channels: &Channels) {
         let (pubsub, gap) = (&self.factory.pubsub, Gap::until_now(Missed::Events));
         if !channels.0.is_empty() {
             pubsub.report_unsent(channels);

@@ -13,15 +13,15 @@
 //! | `replication` | the hold of a live import, and the replica counts for WAIT |
 //! | `evictor` | eviction candidates, and requests to evict them |
 
-pub mod awaited;
-pub mod clients;
+pub(crate) mod awaited;
+pub(crate) mod clients;
 mod confirming;
-pub mod evictor;
+pub(crate) mod evictor;
 mod failures;
 mod gaps;
 pub(super) mod invalidations;
-pub mod pauses;
+pub(crate) mod pauses;
 pub(super) mod publishing;
-pub mod replication;
+pub(crate) mod replication;
 pub(super) mod scripts;
 pub(super) mod subscriptions;

@@ -55,7 +55,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
 }
 
 /// Ends the pauses that this node issued. Called at shutdown.
-pub async fn withdraw_pauses(node: &Arc<ClusterNode>) {
+pub(crate) async fn withdraw_pauses(node: &Arc<ClusterNode>) {
     if is_cluster_paused(node) && node.state().is_some() {
         withdraw(Arc::clone(node), node.pauses.order(None), WITHDRAW_AT_STOP).await;
     }
@@ -81,7 +81,7 @@ async fn withdraw(node: Arc<ClusterNode>, order: PauseOrder, timeout: Duration) 
 }
 
 /// Starts or ends a pause on all nodes. The future returns false if a node still has a write in flight.
-pub fn pause_cluster(
+pub(crate) fn pause_cluster(
     node: &Arc<ClusterNode>,
     server: &Arc<dyn Subscriber>,
     pause: Option<ClientPause>,
@@ -118,6 +118,6 @@ pub fn pause_cluster(
     })
 }
 
-pub fn is_cluster_paused(node: &ClusterNode) -> bool {
+pub(crate) fn is_cluster_paused(node: &ClusterNode) -> bool {
     node.pauses.lasted_ms().is_some()
 }

@@ -66,7 +66,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 
 impl ClusterNode {
     /// Gets the subscriber counts of the peers that respond, for a node that is starting.
-    pub async fn fetch_subscriber_counts(&self) {
+    pub(crate) async fn fetch_subscriber_counts(&self) {
         let Some(state) = self.state().filter(|_| Level::COUNTS_IN_PIECES.is_in_force()) else { return };
         let peers = state.nodes.keys().filter(|&&id| id != self.number);
         let fetching = join_all(Vec::from_iter(peers.map(|&id| self.fetch_counts_of(id))));
@@ -90,7 +90,7 @@ impl ClusterNode {
 
     /// Waits until the messages that this node has published have reached the subscribers on other nodes. The wait only
     /// serves to keep messages in order, so slow nodes are skipped.
-    pub async fn flush_messages(&self) {
+    pub(crate) async fn flush_messages(&self) {
         let (pubsub, deadline) = (&self.factory.pubsub, tokio::time::Instant::now() + FLUSH_TIMEOUT);
         let mut peers = pubsub.peers();
         peers.retain(|&id, _| pubsub.may_have_subscribers(id) && self.is_connected(id));
@@ -110,7 +110,7 @@ impl ClusterNode {
 
     /// Sends the queued messages to the connected nodes before this node stops. A node that does not receive them in
     /// time learns of the gap from the others.
-    pub async fn drain_messages(&self) {
+    pub(crate) async fn drain_messages(&self) {
         let (peers, deadline) = (self.factory.pubsub.peers(), tokio::time::Instant::now() + DRAIN_TIMEOUT);
         self.factory.pubsub.return_slot_leases();
         let connected = peers.iter().filter(|(id, _)| self.is_connected(**id));
@@ -120,7 +120,7 @@ impl ClusterNode {
     }
 
     /// Makes the other nodes call [`flush_messages`](Self::flush_messages). Does not wait for slow nodes.
-    pub async fn flush_messages_of_peers(&self) {
+    pub(crate) async fn flush_messages_of_peers(&self) {
         let mut peers = self.factory.pubsub.peers();
         peers.retain(|&id, _| self.is_connected(id));
         let ask = |&id| self.unless_slow(id, self.call::<(), ()>(id, services::FLUSH_MESSAGES, &()));

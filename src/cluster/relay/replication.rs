@@ -33,10 +33,10 @@ enum Request {
 type Replicas = BTreeMap<u32, ReplicaStatus>;
 
 /// For each shard, a log index that covers all writes acknowledged at some moment.
-pub type Marks = BTreeMap<ShardId, u64>;
+pub(crate) type Marks = BTreeMap<ShardId, u64>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ImportError {
+pub(crate) enum ImportError {
     #[error("node {0} is running an import")]
     Running(String),
     #[error("outcome unknown: {0}")]
@@ -50,7 +50,7 @@ pub enum ImportError {
 impl ClusterNode {
     /// Starts or ends the hold of an import on all nodes. An unreachable node learns of it from the metadata. Fails if
     /// another node is running an import, or the metadata cannot be changed.
-    pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), ImportError> {
+    pub(crate) async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), ImportError> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let value = record.as_ref().map(crate::codec::encode).transpose()?;
         // Sync first: after a power loss, the import must not appear finished while its last writes are missing.
@@ -72,13 +72,13 @@ impl ClusterNode {
     }
 
     /// Advances the time on all responding nodes to the point that the import has reached.
-    pub async fn tell_import_time(&self, time_ms: i64) {
+    pub(crate) async fn tell_import_time(&self, time_ms: i64) {
         self.replicas_of_all(Some(Request::ImportTime(time_ms)), Duration::MAX).await;
     }
 
     /// Returns how many leaders (0 or 1) and followers have applied a shard's index in `marks`, each as the minimum
     /// over all shards. A missing index is set to the leader's last one. Nodes that respond too late are not counted.
-    pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
+    pub(crate) async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
         let answers = self.replicas_of_all(on_disk.then_some(Request::Sync), timeout).await;
         let Some(state) = self.state() else { return (0, 0) };
         let counts = state.shards_in_use().map(|shard| {

@@ -12,7 +12,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 
 impl ClusterNode {
     /// Asks the other connected nodes in turn until one kills a script, which need not run on its client's node.
-    pub async fn kill_script_elsewhere(&self, is_function: bool) -> Kill {
+    pub(crate) async fn kill_script_elsewhere(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         let Some(state) = self.state() else { return outcome };
         for &other in state.nodes.keys() {

@@ -52,7 +52,7 @@ impl ClusterNode {
 
     /// Returns the known number of a shard channel's subscribers on other nodes. If some nodes have not sent their
     /// counts, also returns a future that queries them.
-    pub fn count_remote_subscribers(
+    pub(crate) fn count_remote_subscribers(
         self: &Arc<Self>,
         channel: &[u8],
     ) -> (usize, Option<impl Future<Output = usize> + use<>>) {
@@ -91,7 +91,7 @@ impl ClusterNode {
     }
 
     /// Waits until the other nodes count this node's subscribers, and send it the messages of its new subscriptions.
-    pub async fn announce_subscriptions(&self, change: Unannounced) {
+    pub(crate) async fn announce_subscriptions(&self, change: Unannounced) {
         let revoking = (change == Unannounced::ShardChannels).then(|| self.revoke_outdated_slot_leases());
         tokio::join!(OptionFuture::from(revoking), self.flush_queues());
     }

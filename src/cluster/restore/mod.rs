@@ -38,7 +38,7 @@ use tokio::time::Instant;
 
 pub(super) use error::{NoSource, StillNeeded};
 pub(super) use recover::{RecoverError, recover_if_restored};
-pub use verifier::Stop;
+pub(crate) use verifier::Stop;
 
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
@@ -132,7 +132,7 @@ impl ClusterNode {
         exchange::stop(self, Stop::Adopted);
     }
 
-    pub fn must_stop(&self) -> Option<Stop> {
+    pub(crate) fn must_stop(&self) -> Option<Stop> {
         self.verifier.stop_reason()
     }
 }

@@ -25,7 +25,7 @@ pub(super) enum Evidence {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stop {
+pub(crate) enum Stop {
     #[error(
         "another process is already running as this node, with its bus at {0}: this data directory is a clone. To add a \
          node, start it with an empty directory; to move this one, stop the other process first"
@@ -43,7 +43,7 @@ pub enum Stop {
 
 impl Stop {
     /// Returns whether restarting the process resolves the condition.
-    pub fn needs_restart(&self) -> bool {
+    pub(crate) fn needs_restart(&self) -> bool {
         !matches!(self, Self::Duplicate(_))
     }
 }

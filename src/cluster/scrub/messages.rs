@@ -38,7 +38,7 @@ pub(super) async fn send(node: &ClusterNode, to: NodeId, request: Request) -> Op
 }
 
 /// Requests a pass on all nodes, and returns the addresses of those that did not respond.
-pub async fn start_everywhere(node: &ClusterNode) -> Vec<String> {
+pub(crate) async fn start_everywhere(node: &ClusterNode) -> Vec<String> {
     let state = node.state().unwrap_or_default();
     let nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
     let answers = join_all(nodes.iter().map(|&other| send(node, other, Request::Start))).await;

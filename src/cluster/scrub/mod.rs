@@ -28,7 +28,7 @@ use crate::shard::Shard;
 use crate::stats::Counters;
 use crate::stats::scrub::Topic;
 pub(super) use messages::serve;
-pub use messages::start_everywhere;
+pub(crate) use messages::start_everywhere;
 use snapshots::{DamagedSnapshots, Owner};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,7 +44,7 @@ fn rate_for(data_bytes: u64) -> u64 {
     (data_bytes / (86_400 / 3)).min(MAX_BYTES_PER_SECOND)
 }
 
-pub struct Scrubber {
+pub(crate) struct Scrubber {
     settings: Arc<Settings>,
     counters: Arc<Counters>,
     cluster: OptionalNode,
@@ -55,7 +55,7 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    pub fn new(
+    pub(crate) fn new(
         (settings, counters): (Arc<Settings>, Arc<Counters>),
         cluster: OptionalNode,
         alone: Option<&Arc<Metadata>>,
@@ -65,7 +65,7 @@ impl Scrubber {
         Self { settings, counters, cluster, alone, server, damaged_snapshots: DamagedSnapshots::default() }
     }
 
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         tokio::select! {
             biased;
             () = self.follow_settings() => {}

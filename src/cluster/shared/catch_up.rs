@@ -39,13 +39,17 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
 
 impl ClusterNode {
     /// Waits for all metadata changes committed so far, and returns the metadata's epoch. Fails without a leader.
-    pub async fn current_epoch(&self) -> Result<u64, NodeError> {
+    pub(crate) async fn current_epoch(&self) -> Result<u64, NodeError> {
         Ok(self.current_state().await?.epoch)
     }
 
     /// Commits a transaction, and waits until all responding nodes have applied it. Returns `false` after a conflict,
     /// which may be with an earlier attempt of this transaction. Fails at the deadline; the outcome is then unknown.
-    pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, NodeError> {
+    pub(crate) async fn commit_everywhere(
+        &self,
+        transaction: Transaction,
+        deadline: Instant,
+    ) -> Result<bool, NodeError> {
         if !self.commit(transaction, deadline).await? {
             return Ok(false);
         }

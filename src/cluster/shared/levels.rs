@@ -33,7 +33,7 @@ impl ClusterNode {
 
     /// The nodes that keep this node's highest level from becoming active, each with the highest that it supports.
     /// Includes the nodes that are not connected, with `None`.
-    pub fn held_back_by(&self, state: &ClusterState) -> Vec<(NodeId, Option<Level>)> {
+    pub(crate) fn held_back_by(&self, state: &ClusterState) -> Vec<(NodeId, Option<Level>)> {
         if state.level >= Level::newest() {
             return Vec::new();
         }

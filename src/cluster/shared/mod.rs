@@ -5,11 +5,11 @@
 
 pub(super) mod catch_up;
 pub(super) mod clocks;
-pub mod error;
+pub(crate) mod error;
 pub(super) mod fingerprints;
 pub(super) mod keyspaces;
 pub(super) mod levels;
-pub mod own_users;
-pub mod settings;
+pub(crate) mod own_users;
+pub(crate) mod settings;
 pub(super) mod state;
-pub mod users;
+pub(crate) mod users;

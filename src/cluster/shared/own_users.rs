@@ -71,7 +71,7 @@ impl OwnUsers {
 }
 
 /// Tells the operator about configured passwords that `users` no longer accepts.
-pub fn log_outdated(declared: &Declared, users: &Users) {
+pub(crate) fn log_outdated(declared: &Declared, users: &Users) {
     for name in declared.rejected_by(users, &Revoked::default()).unwrap_or_default() {
         tracing::warn!(
             "the configuration has a password of the user {} that was changed or revoked since, and stays invalid; \

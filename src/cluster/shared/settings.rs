@@ -26,7 +26,7 @@ const CONFIRM_RETRY: Duration = Duration::from_millis(50);
 
 impl ClusterNode {
     /// Checks that a setting's cluster-wide value can be changed now.
-    pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
+    pub(crate) fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
         let is_adopted = self.state().is_none_or(|state| legacy::encodings::are_adopted(&state));
         if is_adopted || setting.spec().group != Group::Encodings {
             Ok(())
@@ -42,7 +42,7 @@ impl ClusterNode {
 
     /// Saves a setting's local value before its first change, so that it can be restored if the cluster has no value.
     /// Later calls do nothing, because the local value may then come from a CONFIG SET that the cluster rejects.
-    pub fn note_configured(&self, setting: Setting) {
+    pub(crate) fn note_configured(&self, setting: Setting) {
         self.shared.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
     }
 
@@ -51,7 +51,7 @@ impl ClusterNode {
     /// restored.
     ///
     /// If the commit fails or this node rejects a value, it is unknown whether the change was made.
-    pub async fn set_cluster_wide(
+    pub(crate) async fn set_cluster_wide(
         &self,
         server: &dyn Subscriber,
         values: &[(Setting, String)],
@@ -81,7 +81,11 @@ impl ClusterNode {
     }
 
     /// Removes a setting's cluster-wide value. Each node reverts to the value that it was started with.
-    pub async fn unset_cluster_wide(&self, server: &dyn Subscriber, setting: Setting) -> Result<(), SharedError> {
+    pub(crate) async fn unset_cluster_wide(
+        &self,
+        server: &dyn Subscriber,
+        setting: Setting,
+    ) -> Result<(), SharedError> {
         self.check_cluster_wide(setting)?;
         let removal = Transaction::new(None, vec![(setting_name(setting.spec().name), None)]);
         self.commit_everywhere(removal, Instant::now() + TIMEOUT).await?;
@@ -109,7 +113,7 @@ impl ClusterNode {
     }
 
     /// Applies changes of the cluster-wide settings to this node, and blocks data access during a restore.
-    pub fn apply_cluster_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
+    pub(crate) fn apply_cluster_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         self.apply_settings(server, self.shared.has_current_settings())
     }
 

@@ -68,10 +68,10 @@ impl List {
 
 /// Installs users on this node. The flag is set until the list is confirmed: until then, a client may have
 /// authenticated with a password that the cluster had already removed.
-pub type SetUsers = Box<dyn Fn(Users, bool) + Send + Sync>;
+pub(crate) type SetUsers = Box<dyn Fn(Users, bool) + Send + Sync>;
 
 /// Keeps this node's users in sync with the cluster's list.
-pub struct SharedUsers {
+pub(crate) struct SharedUsers {
     node: Arc<ClusterNode>,
     set_users: SetUsers,
     last_applied: tokio::sync::Mutex<List>,
@@ -88,7 +88,7 @@ pub struct SharedUsers {
 impl SharedUsers {
     /// Applies the copy in the data directory, and starts following the metadata. Fails if the copy is unreadable.
     /// `declared` is the node's configuration, unless that is not to reach the cluster.
-    pub fn start(
+    pub(crate) fn start(
         node: &Arc<ClusterNode>,
         declared: Option<Declared>,
         set_users: SetUsers,
@@ -130,18 +130,18 @@ impl SharedUsers {
     }
 
     /// Returns whether the node has had a current list since it started.
-    pub fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.is_confirmed.load(Ordering::Acquire)
     }
 
-    pub async fn confirmed(&self) {
+    pub(crate) async fn confirmed(&self) {
         while !self.is_confirmed() {
             sleep(RETRY).await;
         }
     }
 
     /// Returns whether commands must wait for the metadata leader to confirm the list, for at most `CONFIRM_TIMEOUT`.
-    pub fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         let node = &self.node;
         let Some(metadata) = node.metadata().filter(|_| !self.is_confirmed()) else { return false };
         let leader = metadata.group().leadership().borrow().leader;
@@ -153,16 +153,16 @@ impl SharedUsers {
     }
 
     /// Returns whether the node has never had the cluster's users.
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.is_newcomer && !self.is_confirmed()
     }
 
     /// Returns why the node must stop, if its configuration contradicts the cluster's users.
-    pub fn refusal(&self) -> Option<&SharedError> {
+    pub(crate) fn refusal(&self) -> Option<&SharedError> {
         self.refusal.get()
     }
 
-    pub fn is_member(&self) -> bool {
+    pub(crate) fn is_member(&self) -> bool {
         self.node.bus.cluster() != 0
     }
 
@@ -260,7 +260,7 @@ impl SharedUsers {
     }
 
     /// Records a configuration that a command has just written from the list, or loaded into it.
-    pub fn note_declared(&self, declared: &Declared) -> std::io::Result<()> {
+    pub(crate) fn note_declared(&self, declared: &Declared) -> std::io::Result<()> {
         if let Some(own) = self.pending.lock().as_mut() {
             own.declared.clone_from(declared);
         }
@@ -305,7 +305,7 @@ impl SharedUsers {
     ///
     /// The inner error comes from `edit`. On any error nothing has changed, except possibly after
     /// [`SharedError::OutcomeUnknown`].
-    pub async fn change<T, E>(
+    pub(crate) async fn change<T, E>(
         &self,
         own: &Users,
         edit: impl Fn(&mut Users) -> Result<T, E>,
@@ -412,7 +412,7 @@ pub(in crate::cluster) async fn share_own(node: &ClusterNode) -> Result<(), Shar
 }
 
 /// Records that the cluster's current users include a configuration of this node.
-pub fn note_included(node: &ClusterNode, declared: &Declared) -> std::io::Result<()> {
+pub(crate) fn note_included(node: &ClusterNode, declared: &Declared) -> std::io::Result<()> {
     let value = node.metadata().and_then(|metadata| metadata.get(USERS));
     let version = value.map(|value| codec::decode::<List>(&value)).transpose()?.map_or(0, |list| list.version);
     Applied { declared: declared.clone(), version }.write(&node.factory.dir)

@@ -55,7 +55,7 @@ pub(super) fn scandump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
 }
 
 /// Returns the `(iterator, chunk)` pairs for BF.LOADCHUNK, or `None` if the value is not a Bloom filter.
-pub fn filter_chunks(object: &ExtensionObject) -> Option<impl Iterator<Item = (i64, Vec<u8>)>> {
+pub(crate) fn filter_chunks(object: &ExtensionObject) -> Option<impl Iterator<Item = (i64, Vec<u8>)>> {
     let pages = object.pages.chunks(CHUNK_PAGES as usize).map(|pages| {
         let (mut body, mut end) = (Vec::new(), 0);
         for (number, page) in pages {

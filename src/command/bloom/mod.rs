@@ -5,7 +5,7 @@ mod options;
 mod read;
 mod write;
 
-pub use chunks::filter_chunks;
+pub(crate) use chunks::filter_chunks;
 
 use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec};
 use crate::storage::extension::NOMINAL_PAGE_BYTES;

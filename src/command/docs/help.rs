@@ -5,7 +5,7 @@ use crate::resp::Reply;
 
 /// Replies with the syntax and summary of each subcommand of `container`, as an array of simple strings like Redis's.
 /// Panics if there is no such command.
-pub fn help(container: &str, reply: &mut Reply<'_>) {
+pub(crate) fn help(container: &str, reply: &mut Reply<'_>) {
     let spec = crate::command::find(container.as_bytes()).expect("containers ask for their own help");
     let mut lines = vec![format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", spec.name)];
     for subcommand in spec.subcommands.iter().filter(|subcommand| subcommand.name != "HELP") {

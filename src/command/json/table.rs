@@ -275,7 +275,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
 
 impl CommandSpec {
     #[inline]
-    pub fn is_json(&self) -> bool {
+    pub(crate) fn is_json(&self) -> bool {
         self.group == READ.group
     }
 }

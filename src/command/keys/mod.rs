@@ -8,11 +8,11 @@ mod expire;
 mod merged;
 mod object;
 pub(crate) mod prefix_walk;
-pub mod slot_walk;
+pub(crate) mod slot_walk;
 mod transfer;
 mod walk;
 
-pub use transfer::database;
+pub(crate) use transfer::database;
 
 use super::spec::{
     Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey,

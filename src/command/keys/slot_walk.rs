@@ -33,24 +33,24 @@ const SHORT_POSITIONS: u64 = END / 2;
 const SHORT_HASH: u64 = END / 4;
 
 /// Rounds a position down to one that a client's cursor can encode. Keys with the same result belong to the same step.
-pub fn step_start(position: Position, level: Level) -> Position {
+pub(crate) fn step_start(position: Position, level: Level) -> Position {
     if level >= Level::SCAN_CURSORS { position & !1 } else { position }
 }
 
 /// The point at which a scan resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub(crate) enum Place {
     Position(Position),
     Hash(ScanCursor),
 }
 
 impl Place {
-    pub fn before(slot: Slot) -> Self {
+    pub(crate) fn before(slot: Slot) -> Self {
         Self::Position(beginning_of(slot))
     }
 
     /// Decodes a long or short cursor. Returns `None` if it belongs to another kind of scan.
-    pub fn of(cursor: u64) -> Option<Self> {
+    pub(crate) fn of(cursor: u64) -> Option<Self> {
         match cursor >> ENGINE_CURSOR_BITS {
             POSITIONS => Some(Self::Position(cursor % END)),
             IN_HASH_ENGINE => Some(Self::Hash(ScanCursor(cursor % END))),
@@ -61,7 +61,7 @@ impl Place {
     }
 
     /// Returns the long cursor, which is never 0.
-    pub fn cursor(self) -> u64 {
+    pub(crate) fn cursor(self) -> u64 {
         match self {
             Self::Position(position) => POSITIONS << ENGINE_CURSOR_BITS | position,
             Self::Hash(cursor) => IN_HASH_ENGINE << ENGINE_CURSOR_BITS | cursor.0,
@@ -69,7 +69,7 @@ impl Place {
     }
 
     /// Returns the cursor to send to a client: the short form if there is one at this feature level.
-    pub fn client_cursor(self, level: Level) -> u64 {
+    pub(crate) fn client_cursor(self, level: Level) -> u64 {
         match self {
             _ if level < Level::SCAN_CURSORS => self.cursor(),
             Self::Position(position) if position.is_multiple_of(2) => SHORT_POSITIONS + position / 2,
@@ -78,7 +78,7 @@ impl Place {
         }
     }
 
-    pub fn slot(self) -> Slot {
+    pub(crate) fn slot(self) -> Slot {
         match self {
             Self::Position(position) => slot_at(position),
             Self::Hash(cursor) => EngineKind::Hash.slot_of_cursor(cursor),
@@ -86,7 +86,7 @@ impl Place {
     }
 
     /// Returns the first place at or after this one that lies in `slots`.
-    pub fn within(self, slots: &SlotSet) -> Option<Self> {
+    pub(crate) fn within(self, slots: &SlotSet) -> Option<Self> {
         let slot = (self.slot().0..SLOT_COUNT).map(Slot).find(|&slot| slots.contains(slot))?;
         Some(if slot == self.slot() { self } else { Self::before(slot) })
     }
@@ -127,18 +127,18 @@ pub(super) fn step(
 
 /// A parsed SCAN request.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Step {
+pub(crate) struct Step {
     /// Where the step starts. `None` if the number is not a valid cursor, which ends the scan.
-    pub from: Option<Place>,
-    pub count: usize,
+    pub(crate) from: Option<Place>,
+    pub(crate) count: usize,
     /// This is the first step and the pattern has a literal prefix, so an ordered engine may finish in one step.
-    pub may_use_prefix: bool,
+    pub(crate) may_use_prefix: bool,
 }
 
 impl Step {
     /// Parses the arguments of SCAN, with the same errors as a shard. For an engine's own cursor, or one from
     /// `prefix_walk`, `from` is the first position.
-    pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
+    pub(crate) fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
         let options = Options::of_scan(args, Level::REDIS_8)?;
         let from = Place::of(cursor).or((cursor >> ENGINE_CURSOR_BITS < POSITIONS).then_some(Place::Position(0)));

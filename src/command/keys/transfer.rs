@@ -13,7 +13,7 @@ use crate::types::number::parse_i64;
 
 const SAME: CommandError = CommandError::Static("ERR source and destination objects are the same");
 
-pub fn database(number: i64, databases: u16) -> Result<Db, CommandError> {
+pub(crate) fn database(number: i64, databases: u16) -> Result<Db, CommandError> {
     const NO_SUCH_DATABASE: CommandError = CommandError::Static("ERR DB index is out of range");
     u16::try_from(number).ok().filter(|&number| number < databases).map(Db).ok_or(NO_SUCH_DATABASE)
 }
@@ -128,7 +128,7 @@ impl CopyOptions {
 
 impl CommandSpec {
     /// Returns whether a request to move or copy a value is a no-op if its destination exists.
-    pub fn keeps_destination(&self, db: Db, databases: u16, args: &[&[u8]]) -> bool {
+    pub(crate) fn keeps_destination(&self, db: Db, databases: u16, args: &[&[u8]]) -> bool {
         match self.multi_key {
             MultiKey::Copy => CopyOptions::parse(db, databases, args).is_ok_and(|options| !options.replace),
             other => matches!(other, MultiKey::RenameIfAbsent | MultiKey::Move),

@@ -28,13 +28,13 @@ static IN_BLOCKS: [CommandSpec; 2] = [
 
 impl CommandSpec {
     #[inline]
-    pub fn is_message(&self) -> bool {
+    pub(crate) fn is_message(&self) -> bool {
         self.group == Group::Pubsub && self.flags.has(Flags::MAY_REPLICATE)
     }
 
     /// Returns the MULTI variant of PUBLISH or SPUBLISH. Other commands are unchanged.
     #[inline]
-    pub fn in_block(&'static self) -> &'static Self {
+    pub(crate) fn in_block(&'static self) -> &'static Self {
         if self.is_message() { &IN_BLOCKS[usize::from(self.is_sharded_message())] } else { self }
     }
 }

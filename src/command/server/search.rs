@@ -204,7 +204,7 @@ impl CommandSpec {
 
     /// Returns whether this is one of the specs that `in_transaction` substitutes.
     #[inline]
-    pub fn is_driven_search(&self) -> bool {
+    pub(crate) fn is_driven_search(&self) -> bool {
         self.group == Group::Search && matches!(self.handler, Handler::Read(_))
     }
 }

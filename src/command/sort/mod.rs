@@ -84,20 +84,20 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 
 impl Shared {
     /// Returns whether the store holds all keys of its server or cluster, so that a command may access undeclared keys.
-    pub fn has_all_keys(&self, store: &Store, level: Level) -> bool {
+    pub(crate) fn has_all_keys(&self, store: &Store, level: Level) -> bool {
         store.owns_all() && (self.one_shard || (level >= Level::TRANSACTIONS && store.is_in_cluster()))
     }
 }
 
 impl CommandSpec {
     /// Returns the patterns through which a request accesses undeclared keys. Only SORT and SORT_RO have any.
-    pub fn key_patterns<'a>(&self, args: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn key_patterns<'a>(&self, args: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         SortOption::all(if self.is_sort() { args } else { &[] }).filter_map(|(option, _)| option.key_pattern())
     }
 
     /// Returns whether the request is a SORT whose patterns may name keys in other slots.
     #[inline]
-    pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
+    pub(crate) fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
         self.is_sort() && Options::may_cross_slots(args, self.is_write())
     }
 }

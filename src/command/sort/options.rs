@@ -9,7 +9,7 @@ use crate::types::number::parse_i64;
 const BY_DENIED: &str = "ERR BY option of SORT denied in cluster mode.";
 const GET_DENIED: &str = "ERR GET option of SORT denied in cluster mode.";
 
-pub enum SortOption<'a> {
+pub(crate) enum SortOption<'a> {
     Asc,
     Desc,
     Alpha,
@@ -26,7 +26,7 @@ pub enum SortOption<'a> {
 
 impl<'a> SortOption<'a> {
     /// Iterates over a request's options, each with its raw arguments. Parsing continues after an invalid argument.
-    pub fn all<'r>(args: &'r [&'a [u8]]) -> impl Iterator<Item = (Self, &'r [&'a [u8]])> {
+    pub(crate) fn all<'r>(args: &'r [&'a [u8]]) -> impl Iterator<Item = (Self, &'r [&'a [u8]])> {
         let mut rest = args.get(2..).unwrap_or_default();
         std::iter::from_fn(move || {
             let (word, operands) = rest.split_first()?;
@@ -49,7 +49,7 @@ impl<'a> SortOption<'a> {
     }
 
     /// Returns the pattern of BY or GET if it names keys. A pattern without `*` names none.
-    pub fn key_pattern(&self) -> Option<&'a [u8]> {
+    pub(crate) fn key_pattern(&self) -> Option<&'a [u8]> {
         match *self {
             Self::By(pattern) | Self::Get(pattern) if pattern.contains(&b'*') => Some(pattern),
             _ => None,

@@ -17,7 +17,7 @@ enum Parts<'a> {
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
 }
 
-pub fn field_of_pattern(text: &[u8]) -> Option<&[u8]> {
+pub(crate) fn field_of_pattern(text: &[u8]) -> Option<&[u8]> {
     if let Parts::Key { field, .. } = Pattern::new(text).0 { field } else { None }
 }
 

@@ -24,6 +24,6 @@ mod wait;
 
 pub(in crate::command) use args::reply_whole;
 pub(in crate::command) use read::block_ms;
-pub use read::{asks_to_claim, asks_to_wait, consumer_group, shared_options};
+pub(crate) use read::{asks_to_claim, asks_to_wait, consumer_group, shared_options};
 pub(in crate::command) use table::COMMANDS;
-pub use wait::{StreamWait, has_news, has_work, is_empty_poll, stream_wait};
+pub(crate) use wait::{has_news, has_work, is_empty_poll, stream_wait};

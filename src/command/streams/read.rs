@@ -138,22 +138,22 @@ pub(in crate::command) fn block_ms(args: &[&[u8]]) -> Option<u64> {
 }
 
 /// Returns whether an XREAD or XREADGROUP has `BLOCK`, and its options are valid at this feature level.
-pub fn asks_to_wait(args: &[&[u8]], level: Level) -> bool {
+pub(crate) fn asks_to_wait(args: &[&[u8]], level: Level) -> bool {
     ReadArgs::parse(args, UnixMs(0), level).is_ok_and(|read| read.block_ms.is_some())
 }
 
-pub fn asks_to_claim(args: &[&[u8]]) -> bool {
+pub(crate) fn asks_to_claim(args: &[&[u8]]) -> bool {
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).is_ok_and(|read| read.claim_ms.is_some())
 }
 
 /// Returns the group of a valid XREADGROUP, or `None` for any other request.
-pub fn consumer_group(args: &[&[u8]]) -> Option<Vec<u8>> {
+pub(crate) fn consumer_group(args: &[&[u8]]) -> Option<Vec<u8>> {
     Some(ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.group?.0.to_vec())
 }
 
 /// Returns the arguments of a blocking read up to `STREAMS`, normalized so that they are equal for clients that compete
 /// for the same entries. Only the command name, the group and `CLAIM` are kept.
-pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
+pub(crate) fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let parsed = ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).unwrap_or_default();
     let mut options = vec![args[0].to_ascii_uppercase(), b"BLOCK".to_vec(), b"0".to_vec()];
     if let Some((group, _consumer)) = parsed.group {

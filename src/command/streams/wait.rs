@@ -10,9 +10,9 @@ use crate::types::StreamId;
 
 /// A stream read that found nothing and must block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamWait {
+pub(crate) struct StreamWait {
     /// The request to execute on wake-up, with each `$` replaced by the stream's last ID at the time of blocking.
-    pub args: Vec<Vec<u8>>,
+    pub(crate) args: Vec<Vec<u8>>,
 }
 
 /// The purpose of checking the streams for data.
@@ -26,7 +26,7 @@ enum Look {
 
 /// Returns how a stream read must block. Returns `None` if it should execute immediately, because data is available, it
 /// has no `BLOCK`, or it will fail. Does not count hits or misses. Fails only if an engine cannot be read.
-pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<StreamWait>, CommandError> {
+pub(crate) fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<StreamWait>, CommandError> {
     let Ok(read @ ReadArgs { block_ms: Some(_), .. }) = ReadArgs::parse(args, ctx.now, ctx.level) else {
         return Ok(None);
     };
@@ -49,7 +49,7 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
 
 /// Returns whether a blocked stream read should be executed: there are entries to read or claim, or it would reply with
 /// an error. As in Redis, XREAD stays blocked if its key changes type. Fails only if an engine cannot be read.
-pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
+pub(crate) fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
     match has_available_entries(ctx, args, Look::ForWakeUp) {
         Err(error) if error.is_deterministic() => Ok(true),
         found => found,
@@ -59,13 +59,13 @@ pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandEr
 /// Like [`has_news`], but also true for an idle pending entry that was deleted from the stream. Executing the read
 /// removes that entry from the claim index, so that later checks need not skip it. Replicas may differ in the result,
 /// so use it only to decide what to propose. An error yields true, so that executing the read reports it.
-pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
+pub(crate) fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     has_available_entries(ctx, args, Look::ForProposal).unwrap_or(true)
 }
 
 /// Returns whether an XREADGROUP has neither `BLOCK` nor `CLAIM`, would reply with nil, and would only move the
 /// consumer's seen time by less than `NEGLIGIBLE_MS`.
-pub fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
+pub(crate) fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     const NEGLIGIBLE_MS: u64 = 50;
     let Ok(ReadArgs { block_ms: None, claim_ms: None, group: Some((group, consumer)), keys, .. }) =
         ReadArgs::parse(args, ctx.now, ctx.level)

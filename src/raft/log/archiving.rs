@@ -11,35 +11,35 @@ use super::{GroupView, SharedLog};
 use crate::types::{LogIndex, ShardId};
 
 /// Returns a group's first unarchived index, or `None` if the group is not archived.
-pub type ArchiveHold = Arc<dyn Fn(ShardId) -> Option<LogIndex> + Send + Sync>;
+pub(crate) type ArchiveHold = Arc<dyn Fn(ShardId) -> Option<LogIndex> + Send + Sync>;
 
 impl SharedLog {
     /// Makes every group retain its unarchived entries, as long as [`GroupView::may_be_held`] allows it.
-    pub fn hold_for_archive(&self, hold: ArchiveHold) {
+    pub(crate) fn hold_for_archive(&self, hold: ArchiveHold) {
         *self.archive_hold.write() = Some(hold);
     }
 }
 
 impl GroupView {
     /// Returns `None` if the group is not archived. The entry at the returned index may be purged, or not exist yet.
-    pub fn first_unarchived(&self) -> Option<LogIndex> {
+    pub(crate) fn first_unarchived(&self) -> Option<LogIndex> {
         let hold = self.log.archive_hold.read().clone()?;
         hold(ShardId(self.group().id))
     }
 
     /// Returns the approximate size of the unpurged entries from `first` on.
-    pub fn bytes_from(&self, first: LogIndex) -> u64 {
+    pub(crate) fn bytes_from(&self, first: LogIndex) -> u64 {
         self.group().inner.lock().bytes_from(first.0)
     }
 
     /// Returns the log ID of an applied entry, or `None` if it is before the last purged entry. Blocking.
-    pub fn id_of(&self, index: LogIndex) -> io::Result<Option<LogId>> {
+    pub(crate) fn id_of(&self, index: LogIndex) -> io::Result<Option<LogId>> {
         let read = self.read_applied(index, index, 0)?.first().map(|entry| entry.log_id);
         Ok(read.or_else(|| self.purged().filter(|purged| purged.index == index.0)))
     }
 
     /// Reads `first..=last`, up to about `bytes_max`. Returns no entries if `first` is not in the log. Blocking.
-    pub fn read_applied(&self, first: LogIndex, last: LogIndex, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read_applied(&self, first: LogIndex, last: LogIndex, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (runs, cached) = {
             let inner = self.group().inner.lock();
             inner.entries(first.0..inner.limit(first.0..last.0 + 1, bytes_max))?

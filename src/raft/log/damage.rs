@@ -233,7 +233,7 @@ impl GroupView {
     }
 
     /// Marks the group as damaged because it existed on this node before, but is missing from the log.
-    pub fn miss(&self) {
+    pub(crate) fn miss(&self) {
         let mut inner = self.group().inner.lock();
         if !inner.doubt.is_any() {
             inner.note_hole(1);
@@ -314,4 +314,4 @@ impl OnlyVoter {
 }
 
 /// Returns the last log ID of a group's snapshot, or `None` if the group has no valid snapshot.
-pub type Snapshots = Arc<dyn Fn(ShardId) -> Option<LogId> + Send + Sync>;
+pub(crate) type Snapshots = Arc<dyn Fn(ShardId) -> Option<LogId> + Send + Sync>;

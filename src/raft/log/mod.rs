@@ -61,11 +61,12 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
-pub use archiving::ArchiveHold;
-pub use damage::{OnlyVoter, Snapshots};
+pub(crate) use archiving::ArchiveHold;
+pub use damage::OnlyVoter;
+pub(crate) use damage::Snapshots;
 pub use file::{LogFile, LogFiles, OsFiles, StallReason};
-pub use owner::GroupView;
-pub use rounds::Rounds;
+pub(crate) use owner::GroupView;
+pub(crate) use rounds::Rounds;
 pub use scan::{check_body, check_segment};
 pub use storage::GroupLog;
 
@@ -203,7 +204,7 @@ pub enum LogError {
 
 impl LogError {
     /// Returns whether files are corrupt or missing, so that a retry cannot succeed.
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         match self {
             LogError::Corrupt { .. }
             | LogError::MissingSegment { .. }
@@ -239,12 +240,12 @@ pub struct LogStats {
     pub spare_bytes: u64,
     /// The number of segments that reused a spare file.
     pub reused: u64,
-    pub appends: u64,
-    pub writes: u64,
-    pub fsyncs: u64,
-    pub last_fsync_us: u64,
+    pub(crate) appends: u64,
+    pub(crate) writes: u64,
+    pub(crate) fsyncs: u64,
+    pub(crate) last_fsync_us: u64,
     /// The number of syncs that took longer than a second.
-    pub delayed_fsyncs: u64,
+    pub(crate) delayed_fsyncs: u64,
 }
 
 #[derive(Default)]
@@ -408,7 +409,7 @@ impl SharedLog {
     }
 
     /// Returns the `groups` that have neither entries nor a purge record in `dir`. Changes no segment. Blocking.
-    pub fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) -> Result<Vec<ShardId>, LogError> {
+    pub(crate) fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) -> Result<Vec<ShardId>, LogError> {
         recovery::without_log(dir, options, groups)
     }
 
@@ -465,7 +466,7 @@ impl SharedLog {
     }
 
     /// Sets the size of the log's tail, across all groups, in which entries are kept for slightly lagging replicas.
-    pub fn set_tail_bytes(&self, bytes: u64) {
+    pub(crate) fn set_tail_bytes(&self, bytes: u64) {
         self.shared.tail_bytes.store(bytes, Relaxed);
     }
 

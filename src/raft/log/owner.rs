@@ -89,22 +89,22 @@ impl GroupView {
     }
 
     /// Returns whether the group was reset ([`GroupLog::begin_anew`]) and is still empty.
-    pub fn has_begun_anew(&self) -> bool {
+    pub(crate) fn has_begun_anew(&self) -> bool {
         self.group.inner.lock().has_begun_anew()
     }
 
     /// Returns the last index, even if that entry has been purged.
-    pub fn last_index(&self) -> Option<LogIndex> {
+    pub(crate) fn last_index(&self) -> Option<LogIndex> {
         self.group.inner.lock().last().map(|id| LogIndex(id.index))
     }
 
     /// Returns when a recent entry became as durable on this node as the policy requires.
-    pub fn flushed_at(&self, index: LogIndex) -> Option<std::time::Instant> {
+    pub(crate) fn flushed_at(&self, index: LogIndex) -> Option<std::time::Instant> {
         self.group.flushes.moment_of(index.0)
     }
 
     /// Returns the leader that created the last entry.
-    pub fn last_leader(&self) -> Option<LeaderId> {
+    pub(crate) fn last_leader(&self) -> Option<LeaderId> {
         self.group.inner.lock().last().map(|id| id.leader_id)
     }
 
@@ -116,7 +116,7 @@ impl GroupView {
 
     /// Returns the group's first index within the log's tail, which is kept for slightly lagging replicas (see
     /// [`SharedLog::set_tail_bytes`]). On a full disk, the tail is only the current segment. Blocking.
-    pub fn first_in_tail(&self) -> u64 {
+    pub(crate) fn first_in_tail(&self) -> u64 {
         self.first_within(0)
     }
 
@@ -129,14 +129,14 @@ impl GroupView {
         self.group.inner.lock().first_since(segment)
     }
 
-    pub fn is_in_memory(&self) -> bool {
+    pub(crate) fn is_in_memory(&self) -> bool {
         self.log.policy() == FsyncPolicy::Memory
     }
 
     /// Returns whether the group may retain more entries than usual. An on-disk log must be smaller than the free
     /// space, and the disk must not be full. In an in-memory log, the group's entries must be below
     /// `MEMORY_LOG_HELD_MAX_BYTES`. Blocking.
-    pub fn may_be_held(&self) -> bool {
+    pub(crate) fn may_be_held(&self) -> bool {
         let shared = &self.log.shared;
         if self.is_in_memory() {
             return self.group.inner.lock().live_bytes() < MEMORY_LOG_HELD_MAX_BYTES;
@@ -147,7 +147,7 @@ impl GroupView {
 
     /// Syncs the log before a snapshot is written, so that after a power loss the snapshot is not ahead of the logs. A
     /// full disk is not an error here, because only the snapshot can free space. Blocking.
-    pub fn sync_before_snapshot(&self) -> io::Result<()> {
+    pub(crate) fn sync_before_snapshot(&self) -> io::Result<()> {
         match self.log.sync() {
             Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
             _ => Ok(()),
@@ -155,7 +155,7 @@ impl GroupView {
     }
 
     /// Writes the commit index now, not with the next entry, so that a restart without a quorum can apply up to it.
-    pub fn write_committed(&self) {
+    pub(crate) fn write_committed(&self) {
         let shared = &self.log.shared;
         {
             let mut inner = self.group.inner.lock();

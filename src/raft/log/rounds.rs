@@ -32,7 +32,7 @@ pub struct Rounds {
 
 impl Rounds {
     /// Waits for the current round to end, unless it is empty, or `group` is alone in it and no other group is waiting.
-    pub async fn wait(&self, group: ShardId) {
+    pub(crate) async fn wait(&self, group: ShardId) {
         let ended = self.ended.notified();
         let (number, deadline) = {
             let mut round = self.current.lock();
@@ -46,7 +46,7 @@ impl Rounds {
     }
 
     /// Adds an entry to the current round, and returns that round's number.
-    pub fn enter(&self, group: ShardId) -> u64 {
+    pub(crate) fn enter(&self, group: ShardId) -> u64 {
         let mut round = self.current.lock();
         round.sole = (round.entries == 0 || round.sole == Some(group)).then_some(group);
         round.entries += 1;
@@ -55,7 +55,7 @@ impl Rounds {
     }
 
     /// Records that an entry of round `number` was applied or has failed.
-    pub fn leave(&self, number: u64) {
+    pub(crate) fn leave(&self, number: u64) {
         self.leave_with(number, 1);
     }
 

@@ -14,13 +14,13 @@ const SEAL_MIN_BYTES: u64 = 64 << 10;
 
 impl SharedLog {
     #[inline]
-    pub fn reserve(&self) -> &Reserve {
+    pub(crate) fn reserve(&self) -> &Reserve {
         &self.shared.reserve
     }
 
     /// Whether ordinary writes must be rejected: the log is stalled, or it is on disk and the reserve is low.
     #[inline]
-    pub fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         self.is_stalled().is_some() || (self.reserve().is_low() && self.policy() != FsyncPolicy::Memory)
     }
 
@@ -32,7 +32,7 @@ impl SharedLog {
 
     /// Returns whether a deletion's log entry is small enough for a full disk. An entry that exhausted the reserve
     /// would stall the log, and with it all other deletions.
-    pub fn fits_reserve(&self, bytes: usize) -> bool {
+    pub(crate) fn fits_reserve(&self, bytes: usize) -> bool {
         const SMALL_BYTES: u64 = 64 << 10;
         let room_bytes = || self.reserve().held_bytes().saturating_add(self.reserve().free_bytes()) / 2;
         self.policy() == FsyncPolicy::Memory || bytes as u64 <= room_bytes().max(SMALL_BYTES)
@@ -40,7 +40,7 @@ impl SharedLog {
 
     /// Reallocates the small cached entries, so that memory can return to the system. Entries cached during a mass
     /// deletion are scattered over the memory that it freed, and each keeps an allocator slab alive.
-    pub fn compact_caches(&self) {
+    pub(crate) fn compact_caches(&self) {
         const STEP_ENTRIES: usize = 256;
         let groups = Vec::from_iter(self.shared.groups.read().values().cloned());
         for group in groups {
@@ -57,7 +57,7 @@ impl SharedLog {
     }
 
     /// Blocking.
-    pub fn drop_spares(&self) {
+    pub(crate) fn drop_spares(&self) {
         if self.stats().spare_bytes > 0 {
             self.shared.with_writer(|writer| writer.spares.clear(&self.shared));
         }

@@ -125,17 +125,17 @@ impl GroupLog {
     }
 
     /// Waits until everything that was queued is on disk.
-    pub async fn sync_queued(&self) -> io::Result<()> {
+    pub(crate) async fn sync_queued(&self) -> io::Result<()> {
         self.write_synced(|_, _, _| {}).await
     }
 
     /// Returns whether the group has had an earlier owner since the log was opened.
-    pub fn is_reopened(&self) -> bool {
+    pub(crate) fn is_reopened(&self) -> bool {
         self.group.owners.load(Relaxed) > 1
     }
 
     /// Returns whether the group has existed on this node before: it has a vote, an entry or a purge record.
-    pub fn has_state(&self) -> bool {
+    pub(crate) fn has_state(&self) -> bool {
         let inner = self.group.inner.lock();
         inner.vote.is_some() || inner.last().is_some()
     }

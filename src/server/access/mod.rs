@@ -3,6 +3,6 @@
 pub(super) mod audit;
 pub(super) mod error;
 pub(super) mod redact;
-pub mod registry;
+pub(crate) mod registry;
 pub(super) mod stored;
 pub(super) mod users;

@@ -27,7 +27,7 @@ pub struct UserRegistry {
 }
 
 impl UserRegistry {
-    pub fn users(&self) -> Arc<Users> {
+    pub(crate) fn users(&self) -> Arc<Users> {
         Arc::clone(&self.users.read())
     }
 

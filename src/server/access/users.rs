@@ -289,7 +289,7 @@ impl Server {
 
     /// Authenticates a session that has proved its identity another way, such as by a certificate. Returns false, and
     /// changes nothing, if the user is unknown or disabled.
-    pub fn authenticate_as(&self, session: &mut Session, name: &[u8]) -> bool {
+    pub(crate) fn authenticate_as(&self, session: &mut Session, name: &[u8]) -> bool {
         self.authenticate_if(session, name, |_| true)
     }
 

@@ -245,14 +245,14 @@ fn log(call: &mut Call<'_>) -> Executed {
 
 impl Server {
     /// Adds a denial to ACL LOG, and counts it for INFO.
-    pub fn log_denial(&self, client: &Client, user: &[u8], denial: &Denial, context: Context) {
+    pub(crate) fn log_denial(&self, client: &Client, user: &[u8], denial: &Denial, context: Context) {
         let mut described = String::new();
         describe(&mut described, client, clock::now().0, true);
         self.log_denial_of(&described, user, denial, context);
     }
 
     /// Like `log_denial`, with the client given as a description. For scripts and the console, which have no `Client`.
-    pub fn log_denial_of(&self, described: &str, user: &[u8], denial: &Denial, context: Context) {
+    pub(crate) fn log_denial_of(&self, described: &str, user: &[u8], denial: &Denial, context: Context) {
         let counter = match denial.reason {
             Reason::Auth => &self.stats.auth_failures,
             Reason::Command => &self.stats.denied_commands,

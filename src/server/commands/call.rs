@@ -12,7 +12,7 @@ use crate::settings::Origin;
 use crate::types::number::parse_i64;
 
 /// A handler's result: `Ok(None)` if it has written its reply, `Ok(Some(_))` if a future will produce the reply.
-pub type Executed = Result<Option<Pending>, CommandError>;
+pub(crate) type Executed = Result<Option<Pending>, CommandError>;
 
 pub(super) const DONE: Executed = Ok(None);
 

@@ -166,7 +166,7 @@ impl Server {
     }
 
     /// Applies the settings to the process. Called at startup and after every change.
-    pub fn apply_settings(&self) {
+    pub(crate) fn apply_settings(&self) {
         let settings = &*self.settings;
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let results = |setting| usize::try_from(settings.int(setting)).unwrap_or(usize::MAX);

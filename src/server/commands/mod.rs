@@ -55,13 +55,13 @@ use crate::command::{ServerCommand, find, find_subcommand};
 use crate::pubsub::Subscription;
 use crate::resp::ReplyBuffer;
 use call::Call;
-pub use call::Executed;
+pub(crate) use call::Executed;
 
 /// Executes one command; see [`Executed`].
 ///
 /// # Errors
 /// The error to send to the client. The caller must discard anything that was appended to `out`.
-pub fn execute(
+pub(crate) fn execute(
     server: &Arc<Server>,
     session: &mut Session,
     command: ServerCommand,

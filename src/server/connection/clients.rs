@@ -27,89 +27,89 @@ pub struct Client {
     pub peer: Peer,
     /// The server's address. For a client of the Unix socket, the server's port on the loopback address.
     pub local: SocketAddr,
-    pub fd: i32,
+    pub(crate) fd: i32,
     /// Connection time, in ms since the Unix epoch.
-    pub created_ms: i64,
+    pub(crate) created_ms: i64,
     /// Time of the last activity, in ms since the Unix epoch.
-    pub active_ms: AtomicI64,
+    pub(crate) active_ms: AtomicI64,
     pub db: AtomicU16,
     /// The RESP version: 2 or 3.
     pub protocol: AtomicU8,
     /// The client has authenticated, or no password was required when it connected or sent RESET.
     pub authenticated: AtomicBool,
-    pub login: Mutex<Login>,
-    pub no_evict: AtomicBool,
-    pub no_touch: AtomicBool,
+    pub(crate) login: Mutex<Login>,
+    pub(crate) no_evict: AtomicBool,
+    pub(crate) no_touch: AtomicBool,
     /// `CLIENT CAPA redirect`.
-    pub follows_redirects: AtomicBool,
+    pub(crate) follows_redirects: AtomicBool,
     /// Index of the last command in the command table, plus one; 0 before the first command.
-    pub last_command: AtomicUsize,
+    pub(crate) last_command: AtomicUsize,
     /// The address of the last command's spec, which saves the index lookup when a command is repeated.
     last_spec: AtomicUsize,
     /// The last subcommand, in upper case. It may belong to a command before the last one.
-    pub last_subcommand: Mutex<Option<&'static str>>,
+    pub(crate) last_subcommand: Mutex<Option<&'static str>>,
     /// Bytes of requests that wait to be parsed or executed.
-    pub query_bytes: AtomicUsize,
+    pub(crate) query_bytes: AtomicUsize,
     /// Free capacity of the request buffer.
-    pub query_free_bytes: AtomicUsize,
+    pub(crate) query_free_bytes: AtomicUsize,
     /// Size of the arguments of the client's last CLIENT LIST or CLIENT INFO, reported as `argv-mem`.
-    pub argument_bytes: AtomicUsize,
+    pub(crate) argument_bytes: AtomicUsize,
     /// Bytes of replies that wait to be sent.
-    pub output_bytes: AtomicUsize,
+    pub(crate) output_bytes: AtomicUsize,
     /// This client's contribution to the sum that `maxmemory-clients` limits.
-    pub counted_bytes: AtomicUsize,
-    pub bytes_in: AtomicU64,
-    pub bytes_out: AtomicU64,
+    pub(crate) counted_bytes: AtomicUsize,
+    pub(crate) bytes_in: AtomicU64,
+    pub(crate) bytes_out: AtomicU64,
     pub commands: AtomicU64,
     /// Commands queued since MULTI, or -1 outside of a transaction.
     pub queued: AtomicI64,
-    pub queued_bytes: AtomicUsize,
-    pub watched_keys: AtomicUsize,
+    pub(crate) queued_bytes: AtomicUsize,
+    pub(crate) watched_keys: AtomicUsize,
     /// The client is reported as blocked: it is in a blocking command, or its request is suspended, as in a pause.
     pub blocked: AtomicBool,
     /// The client is in a blocking command.
     pub waits: AtomicBool,
     /// The handle that cancels the blocking command.
-    pub waiter: Mutex<Option<Arc<Waiter>>>,
+    pub(crate) waiter: Mutex<Option<Arc<Waiter>>>,
     pub monitor: AtomicBool,
     /// MONITOR lines that the connection has not taken yet.
-    pub feed: Mutex<Vec<u8>>,
+    pub(crate) feed: Mutex<Vec<u8>>,
     /// The client's subscriptions, and the pushes that its connection has not taken yet.
-    pub inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
-    pub tracker: Mutex<Option<Arc<Tracker>>>,
+    pub(crate) tracker: Mutex<Option<Arc<Tracker>>>,
     /// Maps each remote client ID after REDIRECT in the current command or transaction to its node and relay ID.
     pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
     /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
     pub replica: OnceLock<RedisReplica>,
     /// The client is loading a backup (`RESTORING BEGIN`), and is never redirected.
-    pub restores: AtomicBool,
+    pub(crate) restores: AtomicBool,
     /// The client's SHUTDOWN is past its final RDB save, so its connection stays open until the process exits.
     pub(in crate::server) awaits_exit: AtomicBool,
     killed: AtomicBool,
-    pub labels: Mutex<Labels>,
+    pub(crate) labels: Mutex<Labels>,
     /// Receives replies, and wakes the connection's task.
     pub mailbox: Arc<Mailbox>,
 }
 
 #[derive(Debug, Default)]
-pub struct Login {
-    pub user: Vec<u8>,
+pub(crate) struct Login {
+    pub(crate) user: Vec<u8>,
     /// A change of users has revoked the connection's access.
-    pub is_revoked: bool,
+    pub(crate) is_revoked: bool,
     /// The client is waiting for its own change of users. It gets the reply before its connection is closed.
-    pub is_changing_users: bool,
+    pub(crate) is_changing_users: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Labels {
+pub(crate) struct Labels {
     /// `CLIENT SETNAME`
-    pub name: String,
+    pub(crate) name: String,
     /// `CLIENT SETINFO LIB-NAME`
-    pub library: String,
+    pub(crate) library: String,
     /// `CLIENT SETINFO LIB-VER`
-    pub library_version: String,
+    pub(crate) library_version: String,
 }
 
 impl Client {
@@ -184,7 +184,7 @@ impl Client {
             + (self.watched_keys.load(Ordering::Relaxed) + subscriptions + prefixes) * NAME_BYTES
     }
 
-    pub fn local_address(&self) -> String {
+    pub(crate) fn local_address(&self) -> String {
         if self.peer.is_unix() { self.peer.to_string() } else { self.local.to_string() }
     }
 
@@ -208,11 +208,11 @@ impl Client {
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
-    pub fn capabilities(&self) -> &'static str {
+    pub(crate) fn capabilities(&self) -> &'static str {
         if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }
 
-    pub fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.mailbox.requester().inspect(|requester| requester.disconnect());
         self.mailbox.poke();
@@ -227,7 +227,7 @@ impl Client {
         }
     }
 
-    pub fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
 
@@ -237,7 +237,7 @@ impl Client {
     }
 
     /// Returns whether the client is a monitor, a subscriber or a Redis replica, which may be idle indefinitely.
-    pub fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         self.monitor.load(Ordering::Relaxed) || self.inbox.is_subscribed() || self.replica.get().is_some()
     }
 
@@ -250,7 +250,7 @@ impl Client {
 
     /// Records and counts the client's current command.
     #[inline]
-    pub fn note_command(&self, spec: &'static CommandSpec) {
+    pub(crate) fn note_command(&self, spec: &'static CommandSpec) {
         let address = std::ptr::from_ref(spec).addr();
         if self.last_spec.load(Ordering::Relaxed) != address {
             self.last_spec.store(address, Ordering::Relaxed);
@@ -278,12 +278,12 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn next_id(&self) -> u64 {
+    pub(crate) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Adds a connection if there are fewer than `max`, not counting administrators. Returns whether it was added.
-    pub fn insert(&self, client: Arc<Client>, max: usize) -> bool {
+    pub(crate) fn insert(&self, client: Arc<Client>, max: usize) -> bool {
         let mut by_id = self.by_id.lock();
         if self.reaches(&by_id, max) {
             return false;
@@ -293,7 +293,7 @@ impl Clients {
     }
 
     /// Returns whether [`Self::insert`] would fail.
-    pub fn is_full(&self, max: usize) -> bool {
+    pub(crate) fn is_full(&self, max: usize) -> bool {
         self.reaches(&self.by_id.lock(), max)
     }
 
@@ -303,7 +303,7 @@ impl Clients {
 
     /// Adds a connection in place of the oldest unauthenticated one, so that idle unauthenticated connections cannot
     /// lock clients out. Returns false if there is none.
-    pub fn insert_for_stranger(&self, client: Arc<Client>, is_admitted: impl Fn(&Client) -> bool) -> bool {
+    pub(crate) fn insert_for_stranger(&self, client: Arc<Client>, is_admitted: impl Fn(&Client) -> bool) -> bool {
         let mut by_id = self.by_id.lock();
         let administrators = self.administrators.lock();
         let is_administrator = |id: u64| administrators.iter().any(|client| client.id == id);
@@ -319,7 +319,7 @@ impl Clients {
     ///
     /// Unproven connections only displace each other. Proven ones are limited too, and the longest idle are closed, so
     /// that clients that start like an administrator and then idle cannot hold the reserved connections.
-    pub fn insert_administrator(&self, client: Arc<Client>, is_known: impl Fn(&Client) -> bool) {
+    pub(crate) fn insert_administrator(&self, client: Arc<Client>, is_known: impl Fn(&Client) -> bool) {
         let mut by_id = self.by_id.lock();
         let mut administrators = self.administrators.lock();
         let (mut known, mut unknown): (Vec<_>, Vec<_>) = administrators.drain(..).partition(|client| is_known(client));
@@ -330,26 +330,26 @@ impl Clients {
         by_id.insert(client.id, client);
     }
 
-    pub fn remove(&self, id: u64) {
+    pub(crate) fn remove(&self, id: u64) {
         let mut by_id = self.by_id.lock();
         by_id.remove(&id);
         self.administrators.lock().retain(|client| client.id != id);
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_id.lock().len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.by_id.lock().get(&id).cloned()
     }
 
     /// Returns all connections, oldest first.
-    pub fn all(&self) -> Vec<Arc<Client>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
         self.by_id.lock().values().cloned().collect()
     }
 }

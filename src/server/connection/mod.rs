@@ -2,26 +2,26 @@
 //!
 //! [`serve`] parses each request, passes it to [`dispatch`](super::dispatch), and writes its reply.
 
-pub mod accept;
+pub(crate) mod accept;
 mod administrators;
 mod buffers;
 pub(super) mod client_kind;
-pub mod clients;
+pub(crate) mod clients;
 mod delays;
 pub(super) mod draining;
 mod exec;
 mod export;
-pub mod monitor;
-pub mod peer;
-pub mod pushes;
-pub mod read_ahead;
-pub mod redis_replica;
+pub(crate) mod monitor;
+pub(crate) mod peer;
+pub(crate) mod pushes;
+pub(crate) mod read_ahead;
+pub(crate) mod redis_replica;
 mod replica_probes;
 mod send_queue;
 pub mod serve;
-pub mod session;
-pub mod socket;
-pub mod stream;
+pub(crate) mod session;
+pub(crate) mod socket;
+pub(crate) mod stream;
 pub(in crate::server) mod tracking;
-pub mod waiter;
+pub(crate) mod waiter;
 mod waiting;

@@ -22,7 +22,7 @@ const FEED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const SHOWN_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Default)]
-pub struct Monitors {
+pub(crate) struct Monitors {
     count: AtomicUsize,
     clients: Mutex<Vec<Arc<Client>>>,
     /// The entries of `clients` that are proxies for the monitors of another node.
@@ -33,11 +33,11 @@ pub struct Monitors {
 
 impl Monitors {
     #[inline]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    pub fn add(&self, client: &Arc<Client>) {
+    pub(crate) fn add(&self, client: &Arc<Client>) {
         let mut clients = self.clients.lock();
         if !client.monitor.swap(true, Ordering::Relaxed) {
             clients.push(Arc::clone(client));
@@ -45,7 +45,7 @@ impl Monitors {
         }
     }
 
-    pub fn remove(&self, client: &Client) {
+    pub(crate) fn remove(&self, client: &Client) {
         let mut clients = self.clients.lock();
         if client.monitor.swap(false, Ordering::Relaxed) {
             clients.retain(|other| !std::ptr::eq(&**other, client));
@@ -55,7 +55,7 @@ impl Monitors {
 
     /// Sends a command to the monitors, except for administrative commands and non-scripts flagged `SKIP_MONITOR`.
     #[cold]
-    pub fn show(&self, from: &Client, db: Db, spec: &CommandSpec, args: &[&[u8]]) {
+    pub(crate) fn show(&self, from: &Client, db: Db, spec: &CommandSpec, args: &[&[u8]]) {
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
         let flags = subcommand.map_or(spec.flags, |subcommand| subcommand.flags);
         // Redis flags scripts as SKIP_MONITOR only because it reports them by other means.
@@ -82,17 +82,17 @@ impl Monitors {
 
     /// Sends a command that a script has called to the monitors.
     #[cold]
-    pub fn show_of_script(&self, db: Db, args: &[&[u8]]) {
+    pub(crate) fn show_of_script(&self, db: Db, args: &[&[u8]]) {
         self.feed(line("lua", db, args).as_bytes(), None, |_| true);
     }
 
     /// Returns whether any monitor also gets the commands of other nodes.
-    pub fn any_of_all_nodes(&self) -> bool {
+    pub(crate) fn any_of_all_nodes(&self) -> bool {
         self.clients.lock().iter().any(|client| monitors_all_nodes(client))
     }
 
     /// Sends another node's lines to the monitors that follow all nodes.
-    pub fn show_of_node(&self, lines: &[u8]) {
+    pub(crate) fn show_of_node(&self, lines: &[u8]) {
         self.feed(lines, None, monitors_all_nodes);
     }
 

@@ -16,14 +16,14 @@ pub enum Peer {
 
 impl Peer {
     /// Returns the IP address. A client of the Unix socket counts as loopback.
-    pub fn ip(&self) -> IpAddr {
+    pub(crate) fn ip(&self) -> IpAddr {
         match self {
             Self::Tcp(address) => address.ip(),
             Self::Unix(_) => Ipv4Addr::LOCALHOST.into(),
         }
     }
 
-    pub fn is_unix(&self) -> bool {
+    pub(crate) fn is_unix(&self) -> bool {
         matches!(self, Self::Unix(_))
     }
 

@@ -10,21 +10,21 @@ use crate::script::Libraries;
 use crate::shard::Feed;
 
 #[derive(Clone, Copy, Default)]
-pub struct ReplicaOptions {
+pub(crate) struct ReplicaOptions {
     /// The port on which the replica serves its own clients.
-    pub port: u16,
+    pub(crate) port: u16,
     /// The client wants only the RDB file, without the replication stream.
-    pub only_copy: bool,
+    pub(crate) only_copy: bool,
     /// The RDB file contains only the function libraries, and no keys.
-    pub only_functions: bool,
+    pub(crate) only_functions: bool,
     /// The client is `kvorum export`. It wants all keys on any port, without loss and without the file's size.
-    pub is_export: bool,
+    pub(crate) is_export: bool,
     /// The client is Valkey, which announces its version and cannot load Redis's newer encodings.
-    pub is_valkey: bool,
+    pub(crate) is_valkey: bool,
     /// The client has sent SYNC or PSYNC, its last request.
-    pub has_asked: bool,
+    pub(crate) has_asked: bool,
     /// The client expects `+FULLRESYNC` before the RDB file.
-    pub is_psync: bool,
+    pub(crate) is_psync: bool,
 }
 
 pub struct RedisReplica {
@@ -63,7 +63,7 @@ impl RedisReplica {
     }
 
     /// Returns the replica's line of `INFO replication`, without the address. `None` once the export has ended.
-    pub fn describe(&self, lacks_definitions: bool, now_ms: i64) -> Option<String> {
+    pub(crate) fn describe(&self, lacks_definitions: bool, now_ms: i64) -> Option<String> {
         let state = if self.is_online.load(Relaxed) { "online" } else { "send_bulk" };
         let offset = self.acknowledged_bytes.load(Relaxed);
         let lag = (now_ms - self.acknowledged_at_ms.load(Relaxed)) / 1000;

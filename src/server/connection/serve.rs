@@ -340,7 +340,6 @@ impl Connection {
                 self.session.client.blocked.store(true, Ordering::Relaxed);
                 Step::Paused
             }
-            Outcome::Yield => Step::Yield,
             Outcome::Wait(pending) => Step::Wait(pending),
             Outcome::Exec(transaction) => Step::Exec(transaction),
         })
@@ -479,7 +478,7 @@ impl Connection {
 }
 
 /// Sends an error to a rejected connection. Best effort: does not wait for the socket.
-pub fn refuse(stream: &mut Stream, text: &str) {
+pub(crate) fn refuse(stream: &mut Stream, text: &str) {
     let mut reply = Vec::new();
     Reply::new(&mut reply, Protocol::Resp2).error(text);
     let _ = stream.try_write(&reply);

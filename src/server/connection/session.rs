@@ -22,14 +22,14 @@ const NO_GENERATION: u64 = u64::MAX;
 
 /// `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyMode {
+pub(crate) enum ReplyMode {
     On,
     Off,
     SkipNext,
 }
 
 #[derive(Clone, Copy)]
-pub enum FlushMark {
+pub(crate) enum FlushMark {
     None,
     /// The suspended request waits for a backup mark (restore point) before this flush or swap.
     Wanted(&'static CommandSpec),
@@ -37,50 +37,50 @@ pub enum FlushMark {
     Tried,
 }
 
-pub struct Session {
-    pub db: Db,
-    pub protocol: Protocol,
-    pub reply_mode: ReplyMode,
+pub(crate) struct Session {
+    pub(crate) db: Db,
+    pub(crate) protocol: Protocol,
+    pub(crate) reply_mode: ReplyMode,
     /// The client has authenticated, or does not need to.
-    pub authenticated: bool,
+    pub(crate) authenticated: bool,
     /// The dispatcher reloads this before a command if the users have changed.
-    pub user: Arc<User>,
+    pub(crate) user: Arc<User>,
     /// The generation of the user list from which `user` was taken.
     pub(in crate::server) user_generation: u64,
     /// The offset in the output at which the current command's reply begins.
-    pub reply_start: usize,
+    pub(crate) reply_start: usize,
     /// Maximum number of heavy commands in one batch, adapted to the cost of earlier batches. A command is heavy if it
     /// may have a long reply or run long. A batch builds all its replies before any is sent, and blocks its shard
     /// meanwhile.
-    pub batch_heavy_max: usize,
-    pub read_policy: Option<ReadPolicy>,
+    pub(crate) batch_heavy_max: usize,
+    pub(crate) read_policy: Option<ReadPolicy>,
     /// `CLIENT ORDERED`, if the client has set it.
-    pub is_ordered: Option<bool>,
+    pub(crate) is_ordered: Option<bool>,
     /// Close the connection after sending the replies so far.
-    pub closing: bool,
-    pub is_subscribed: bool,
+    pub(crate) closing: bool,
+    pub(crate) is_subscribed: bool,
     /// A subscription change that the connection must announce to other nodes before it sends or submits anything.
-    pub unannounced: Option<Unannounced>,
+    pub(crate) unannounced: Option<Unannounced>,
     /// A script or block may have published, so its reply must wait until other nodes have the messages.
-    pub may_have_published: bool,
+    pub(crate) may_have_published: bool,
     /// The reply to EXEC is being built. No push may be inserted between its elements.
-    pub is_in_exec: bool,
-    pub flush_mark: FlushMark,
+    pub(crate) is_in_exec: bool,
+    pub(crate) flush_mark: FlushMark,
     /// The current command has already awaited its `Prerequisite`, and must not wait again.
-    pub has_prerequisite: bool,
+    pub(crate) has_prerequisite: bool,
     /// `CLIENT TRACKING`, if it is on.
-    pub tracker: Option<Arc<Tracker>>,
+    pub(crate) tracker: Option<Arc<Tracker>>,
     /// `CLIENT CACHING` has opted the next command in or out.
-    pub has_opted: bool,
-    pub transaction: Option<Box<Transaction>>,
+    pub(crate) has_opted: bool,
+    pub(crate) transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
     pub(in crate::server) kind: ClientKind,
-    pub wishes: ReplicaOptions,
-    pub client: Arc<Client>,
+    pub(crate) wishes: ReplicaOptions,
+    pub(crate) client: Arc<Client>,
 }
 
 impl Session {
-    pub fn new(client: Arc<Client>, authenticated: bool) -> Self {
+    pub(crate) fn new(client: Arc<Client>, authenticated: bool) -> Self {
         Self {
             db: Db(0),
             protocol: Protocol::Resp2,
@@ -109,7 +109,7 @@ impl Session {
         }
     }
 
-    pub fn note_batch(&mut self, heavy: usize, reply_bytes: usize, work_ns: u64) {
+    pub(crate) fn note_batch(&mut self, heavy: usize, reply_bytes: usize, work_ns: u64) {
         // The factor by which the batch exceeded its target size or time.
         let excess = (reply_bytes as u64 / OUTPUT_TURN_BYTES as u64).max(work_ns / BATCH_WORK_MAX_NS);
         if excess > 0 && heavy > 0 {
@@ -121,23 +121,23 @@ impl Session {
 
     /// Returns whether the reply to the next command, and only that one, is discarded.
     #[inline]
-    pub fn skips_next(&self) -> bool {
+    pub(crate) fn skips_next(&self) -> bool {
         self.reply_mode == ReplyMode::SkipNext
     }
 
-    pub fn select(&mut self, db: Db) {
+    pub(crate) fn select(&mut self, db: Db) {
         self.db = db;
         self.client.db.store(db.0, Ordering::Relaxed);
     }
 
-    pub fn set_protocol(&mut self, protocol: Protocol) {
+    pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.inbox.set_protocol(protocol);
         let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
         self.client.protocol.store(version, Ordering::Relaxed);
     }
 
-    pub fn set_authenticated(&mut self, authenticated: bool) {
+    pub(crate) fn set_authenticated(&mut self, authenticated: bool) {
         self.authenticated = authenticated;
         self.client.authenticated.store(authenticated, Ordering::Relaxed);
     }
@@ -149,7 +149,7 @@ impl Session {
     }
 
     /// Returns whether lookups update the keys' access statistics (`CLIENT NO-TOUCH` is off).
-    pub fn touch(&self) -> bool {
+    pub(crate) fn touch(&self) -> bool {
         !self.client.no_touch.load(Ordering::Relaxed)
     }
 
@@ -160,12 +160,12 @@ impl Session {
     }
 
     /// Returns the client's default execution options. The caller adjusts the read policy to the command.
-    pub fn options(&self) -> ExecuteOptions {
+    pub(crate) fn options(&self) -> ExecuteOptions {
         ExecuteOptions { protocol: self.protocol, touch: self.touch(), policy: ReadPolicy::Lease, count: true }
     }
 
     /// Restores a new connection's state (`RESET`). The caller must end subscriptions, tracking, watches and MONITOR.
-    pub fn reset(&mut self, authenticated: bool) {
+    pub(crate) fn reset(&mut self, authenticated: bool) {
         self.select(Db(0));
         self.set_protocol(Protocol::Resp2);
         self.set_authenticated(authenticated);

@@ -60,23 +60,23 @@ impl From<TlsStream<TcpStream>> for Stream {
 }
 
 impl Stream {
-    pub fn tcp(&self) -> &TcpStream {
+    pub(crate) fn tcp(&self) -> &TcpStream {
         &self.tcp
     }
 
     /// Returns whether this is a Unix socket connection, which has no IP addresses and no TCP options.
-    pub fn is_unix(&self) -> bool {
+    pub(crate) fn is_unix(&self) -> bool {
         self.is_unix
     }
 
     /// Returns the client's certificate, which the handshake has verified.
-    pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.tls.as_ref()?.session.peer_certificates()?.first()
     }
 
     /// Returns `Ready` when a read may return data.
     #[inline]
-    pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.tls {
             Some(tls) if !tls.session.wants_read() || !tls.peeked.is_empty() => Poll::Ready(Ok(())),
             _ => self.tcp.poll_read_ready(cx),
@@ -84,19 +84,19 @@ impl Stream {
     }
 
     #[inline]
-    pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.tcp.poll_write_ready(cx)
     }
 
     #[inline]
-    pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.tls {
             None => self.tcp.try_write(bytes),
             Some(tls) => tls.write(&self.tcp, &[IoSlice::new(bytes)]),
         }
     }
 
-    pub fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(crate) fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match &mut self.tls {
             None => self.tcp.try_write_vectored(slices),
             Some(tls) => tls.write(&self.tcp, slices),
@@ -104,7 +104,7 @@ impl Stream {
     }
 
     /// Waits for input, and copies its beginning without consuming it. Returns 0 at the end of the input.
-    pub async fn peek(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+    pub(crate) async fn peek(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.tcp.peek(bytes).await };
         let mut buffer = ReadBuf::new(bytes);
         std::future::poll_fn(|cx| tls.poll_read(&mut self.tcp, cx, &mut buffer)).await?;

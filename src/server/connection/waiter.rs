@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::shard::CallOff;
 
 #[derive(Default)]
-pub struct Waiter {
+pub(crate) struct Waiter {
     pub(in crate::server) request: Vec<Vec<u8>>,
     pub(in crate::server) call_off: CallOff,
     /// Set by `CLIENT UNBLOCK … ERROR`: the cancelled command replies with an error, not as if it had timed out.
@@ -14,18 +14,18 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    pub fn end(&self, with_error: bool) {
+    pub(crate) fn end(&self, with_error: bool) {
         self.with_error.store(with_error, Ordering::Relaxed);
         self.call_off.call_off();
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.call_off.is_off()
     }
 
     /// Returns whether the blocked command was served, and did not time out, fail or get cancelled. Always false for
     /// WAIT and WAITAOF.
-    pub fn is_served(&self) -> bool {
+    pub(crate) fn is_served(&self) -> bool {
         self.is_served.load(Ordering::Relaxed)
     }
 }

@@ -101,7 +101,7 @@ pub(in crate::server) struct Job {
     /// The client treats this node as a member of a Redis Cluster, which has only the slots that it leads.
     pub(in crate::server) is_redirected: bool,
     /// Set if the requests may run searches.
-    pub caller: Option<Arc<super::search::Caller>>,
+    pub(crate) caller: Option<Arc<super::search::Caller>>,
 }
 
 pub(in crate::server) struct Driver {

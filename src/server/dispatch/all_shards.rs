@@ -24,9 +24,9 @@ const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
 const SNAPSHOT_STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyCount {
-    pub keys: u64,
-    pub expires: u64,
+pub(crate) struct KeyCount {
+    pub(crate) keys: u64,
+    pub(crate) expires: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +46,7 @@ impl Server {
         }
     }
 
-    pub async fn knows_leaders(&self) {
+    pub(crate) async fn knows_leaders(&self) {
         let is_known = |router: &Router| {
             !router.is_empty() && router.targets().iter().all(|target| target.known_leader().is_some())
         };
@@ -101,7 +101,7 @@ impl Server {
     }
 
     /// Counts the keys of a database in this process's replicas. Fails if a standalone server's shard cannot be read.
-    pub fn count_keys(&self, db: Db) -> Result<KeyCount, CannotRead> {
+    pub(crate) fn count_keys(&self, db: Db) -> Result<KeyCount, CannotRead> {
         let mut count = KeyCount::default();
         for shard in self.router().shards() {
             let (keys, expires) =
@@ -112,12 +112,12 @@ impl Server {
         Ok(count)
     }
 
-    pub fn key_count(&self) -> u64 {
+    pub(crate) fn key_count(&self) -> u64 {
         self.databases().map(|db| self.count_keys(db).unwrap_or_default().keys).sum()
     }
 
     /// Returns the key count of all databases and the memory and disk usage, for each engine in use.
-    pub fn engine_usage(&self) -> Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> {
+    pub(crate) fn engine_usage(&self) -> Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> {
         let mut all: Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> = Vec::new();
         for engine in self.router().shards().flat_map(|shard| shard.engines_about(self.shared().databases)) {
             let index = all.iter().position(|&(kind, ..)| kind == engine.kind).unwrap_or_else(|| {
@@ -138,16 +138,16 @@ impl Server {
     }
 
     /// Returns the sum of all replicas' applied indexes, which grows with every write.
-    pub fn applied_total(&self) -> u64 {
+    pub(crate) fn applied_total(&self) -> u64 {
         self.sum(|shard| shard.applied_index().0)
     }
 
     /// Returns the size of the commands that are queued for the next log entries.
-    pub fn waiting_bytes(&self) -> u64 {
+    pub(crate) fn waiting_bytes(&self) -> u64 {
         self.sum(|shard| shard.waiting_bytes() as u64)
     }
 
-    pub fn snapshot_running(&self) -> bool {
+    pub(crate) fn snapshot_running(&self) -> bool {
         self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshots.is_running())
     }
 
@@ -170,12 +170,12 @@ impl Server {
     }
 
     /// Returns whether a requested RDB file is being written.
-    pub fn is_saving(&self) -> bool {
+    pub(crate) fn is_saving(&self) -> bool {
         self.snapshot_flags.is_saving()
     }
 
     /// Returns whether a requested snapshot of all shards is in progress.
-    pub fn is_rewriting(&self) -> bool {
+    pub(crate) fn is_rewriting(&self) -> bool {
         self.snapshot_flags.is_rewriting()
     }
 
@@ -226,7 +226,7 @@ impl Server {
         Ok(all)
     }
 
-    pub async fn shut_down_shards(&self) {
+    pub(crate) async fn shut_down_shards(&self) {
         let ends: Vec<_> =
             self.replicas().into_iter().map(|shard| runtime::spawn(async move { shard.shutdown().await })).collect();
         for end in ends {

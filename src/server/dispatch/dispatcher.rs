@@ -40,10 +40,10 @@ use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
 /// Work that must finish before a command runs.
-pub type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
+pub(crate) type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
 
 /// The result of dispatching a command, which tells the connection what to do next.
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The command was executed, rejected, queued after MULTI or added to a batch.
     Done,
     /// The command was added to a batch. Submit the batches now.
@@ -54,15 +54,13 @@ pub enum Outcome {
     After(Prerequisite),
     /// Dispatch the command again after a wait, such as for a client pause, a long script or a backup mark.
     Paused,
-    /// Send the replies so far, and let other connections run.
-    Yield,
     /// The command is in progress. Await its reply.
     Wait(Pending),
     Exec(Box<Exec>),
 }
 
 /// Decides where a connection's commands are executed. Lives for one *turn*: the connection's work between two awaits.
-pub struct Dispatcher<'s> {
+pub(crate) struct Dispatcher<'s> {
     pub(super) server: &'s Arc<Server>,
     pub(super) router: &'s Arc<Router>,
     pub(super) shared: Option<Shared>,
@@ -72,7 +70,7 @@ pub struct Dispatcher<'s> {
     pub(super) rng: Rng,
     pub(super) tally: Tally,
     /// Requests not yet added to the server's statistics.
-    pub requests: u64,
+    pub(crate) requests: u64,
     /// Execution time of this turn's commands.
     pub(super) busy_ns: u64,
     /// End time of the last read. Reused as the start time of a read that follows immediately, to save a clock read.
@@ -115,7 +113,7 @@ fn is_ordinary(router: &Router, session: &Session, spec: &CommandSpec, args: &[&
 }
 
 impl<'s> Dispatcher<'s> {
-    pub fn new(server: &'s Arc<Server>, router: &'s Arc<Router>, now: UnixMs) -> Self {
+    pub(crate) fn new(server: &'s Arc<Server>, router: &'s Arc<Router>, now: UnixMs) -> Self {
         let rng = Rng::new(server.counters.next_read_seed());
         let tally = Tally::default();
         Self {
@@ -134,7 +132,7 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// If the first request is a read or a script, loads all requests' keys, fields and members into the CPU caches.
-    pub fn prefetch<'k>(
+    pub(crate) fn prefetch<'k>(
         &mut self,
         db: Db,
         name: Option<&[u8]>,
@@ -189,7 +187,7 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// Dispatches one request. A reply that is available immediately is appended to `out`.
-    pub fn dispatch(
+    pub(crate) fn dispatch(
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
@@ -564,7 +562,7 @@ impl<'s> Dispatcher<'s> {
 
     /// Returns whether this turn has used up its budget of output or time, and should end even if requests remain.
     #[inline]
-    pub fn has_done_much(&self, out: &ReplyBuffer) -> bool {
+    pub(crate) fn has_done_much(&self, out: &ReplyBuffer) -> bool {
         out.unsent() >= OUTPUT_TURN_BYTES || self.busy_ns >= TURN_MAX_NS
     }
 
@@ -579,7 +577,7 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// Ends the turn: releases the lock and flushes the counters.
-    pub fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.release();
         if let Some(sample) = self.sample.take() {
             sample.end(&self.server.counters.crossing);
@@ -640,7 +638,7 @@ impl Timed<'_> {
     }
 }
 
-pub const NO_AUTH: CommandError = CommandError::Static("NOAUTH Authentication required.");
+pub(crate) const NO_AUTH: CommandError = CommandError::Static("NOAUTH Authentication required.");
 
 pub(super) fn full(batches: &PendingBatches) -> Outcome {
     if batches.bytes() >= BATCH_TARGET_BYTES
@@ -654,7 +652,7 @@ pub(super) fn full(batches: &PendingBatches) -> Outcome {
 }
 
 /// Returns whether to discard the replies of a batch or a pending command. Consumes a CLIENT REPLY SKIP.
-pub fn drops_replies(session: &mut Session) -> bool {
+pub(crate) fn drops_replies(session: &mut Session) -> bool {
     match session.reply_mode {
         ReplyMode::On => false,
         ReplyMode::Off => true,

@@ -7,12 +7,12 @@
 //! 4. `execute` has one executor for each plan. Most add the request to the connection's [`pending`] batches.
 
 mod admission;
-pub mod all_keys;
-pub mod all_shards;
+pub(crate) mod all_keys;
+pub(crate) mod all_shards;
 mod authorize;
-pub mod blocking;
-pub mod dispatcher;
-pub mod driven;
+pub(crate) mod blocking;
+pub(crate) mod dispatcher;
+pub(crate) mod driven;
 mod execute;
 mod flush_marks;
 mod key_count;
@@ -23,11 +23,11 @@ pub mod plan;
 mod prerequisites;
 mod read_policy;
 mod redirect;
-pub mod renames;
+pub(crate) mod renames;
 pub(super) mod request;
 mod sampling;
 mod scripts;
 mod settings;
 mod slot_scan;
-pub mod transact;
-pub mod transaction;
+pub(crate) mod transact;
+pub(crate) mod transaction;

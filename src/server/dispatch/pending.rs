@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-pub use super::plan::Routed;
+pub(crate) use super::plan::Routed;
 use super::plan::{Barrier, Pipeline, Place, Schedule, schedule};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::merge::{Merge, error_of_write, merge};
@@ -36,12 +36,12 @@ use crate::types::{Db, ReadPolicy};
 use handed_back::answered;
 use messages::{Message, with_receivers};
 use part::{Part, submit};
-pub use publisher::LastPublisher;
+pub(crate) use publisher::LastPublisher;
 
 pub struct How<'a> {
     pub server: &'a Arc<Server>,
     /// If a migration has moved a batch's slots, rerouting may hand its requests back to the driver.
-    pub may_transact: bool,
+    pub(crate) may_transact: bool,
     /// Commands for different shards take effect in the order sent.
     pub keeps_order: bool,
     /// The client treats this node as a member of a Redis Cluster.
@@ -96,18 +96,18 @@ pub struct PendingBatches {
     pub barrier: Barrier,
     were_many_driven: bool,
     pub(super) pushes: Option<Box<Pushes>>,
-    pub last_publisher: LastPublisher,
+    pub(crate) last_publisher: LastPublisher,
 }
 
 impl PendingBatches {
     #[inline]
-    pub fn limit_replies(&mut self, bytes: usize) {
+    pub(crate) fn limit_replies(&mut self, bytes: usize) {
         self.replies_max_bytes = bytes;
     }
 
     /// Marks the end of a pipeline: all requests received so far have been executed.
     #[inline]
-    pub fn end_pipeline(&mut self) {
+    pub(crate) fn end_pipeline(&mut self) {
         self.pushes.take_if(|pushes| pushes.end_pipeline());
     }
 
@@ -118,24 +118,24 @@ impl PendingBatches {
 
     /// Returns whether any command waits for a shard or the driver. If not, only replies are pending.
     #[inline]
-    pub fn has_commands(&self) -> bool {
+    pub(crate) fn has_commands(&self) -> bool {
         !self.requests.is_empty()
     }
 
     #[inline]
-    pub fn are_read_only(&self) -> bool {
+    pub(crate) fn are_read_only(&self) -> bool {
         self.requests.is_read_only()
     }
 
     /// Returns whether the first reply is the reply to an EXEC.
     #[inline]
-    pub fn begin_with_transaction(&self) -> bool {
+    pub(crate) fn begin_with_transaction(&self) -> bool {
         self.requests.begins_with_transaction()
     }
 
     /// Returns whether the driver has executed a long pipeline since the last call.
     #[inline]
-    pub fn take_were_many_driven(&mut self) -> bool {
+    pub(crate) fn take_were_many_driven(&mut self) -> bool {
         std::mem::take(&mut self.were_many_driven)
     }
 
@@ -146,12 +146,12 @@ impl PendingBatches {
 
     /// Returns the number of pending reads and [heavy](crate::shard::is_heavy) writes.
     #[inline]
-    pub fn heavy(&self) -> usize {
+    pub(crate) fn heavy(&self) -> usize {
         self.requests.heavy()
     }
 
     /// Records that a command may grow the data by `bytes` beyond its own size. Returns the running total.
-    pub fn add_growth(&mut self, bytes: u64) -> u64 {
+    pub(crate) fn add_growth(&mut self, bytes: u64) -> u64 {
         self.growth_bytes = self.growth_bytes.saturating_add(bytes);
         self.growth_bytes
     }
@@ -168,7 +168,7 @@ impl PendingBatches {
 
     /// Returns whether commands are pending for the shard at `position`.
     #[inline(always)]
-    pub fn concern(&self, position: usize) -> bool {
+    pub(crate) fn concern(&self, position: usize) -> bool {
         self.find(Place::Shard(position)).is_some()
     }
 

@@ -8,14 +8,14 @@ use crate::command::renames::{RenameError, Renames};
 static RENAMES: OnceLock<Renames> = OnceLock::new();
 
 /// Installs the renames. Must be called before the process serves clients.
-pub fn enforce(renames: Renames) {
+pub(crate) fn enforce(renames: Renames) {
     if !renames.is_empty() {
         RENAMES.get_or_init(|| renames);
     }
 }
 
 /// Installs pairs of a command and its new name. The error names the command that cannot be renamed.
-pub fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameError)> {
+pub(crate) fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameError)> {
     let mut renames = Renames::default();
     for (from, to) in pairs {
         renames.rename(from.as_bytes(), to.as_bytes()).map_err(|error| (from.as_str(), error))?;
@@ -25,13 +25,13 @@ pub fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameErro
 }
 
 #[inline]
-pub fn of_node() -> Option<&'static Renames> {
+pub(crate) fn of_node() -> Option<&'static Renames> {
     RENAMES.get()
 }
 
 /// Looks up a command by the name that this node's clients use for it.
 #[inline]
-pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
+pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     match of_node() {
         None => crate::command::find(name),
         Some(renames) => renames.find(name),

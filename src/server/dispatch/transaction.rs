@@ -57,7 +57,7 @@ impl Queued {
 }
 
 #[derive(Default)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     pub(super) commands: Vec<Queued>,
     pub(super) bytes: usize,
     /// A command was rejected, so EXEC will fail.
@@ -158,7 +158,7 @@ pub(in crate::server) struct Block {
     pub(in crate::server) policy: ReadPolicy,
 }
 
-pub struct Exec {
+pub(crate) struct Exec {
     pub(in crate::server) commands: Vec<Queued>,
     /// The reads and writes among the commands.
     pub(in crate::server) block: Option<Block>,

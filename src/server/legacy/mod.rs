@@ -13,6 +13,8 @@ use crate::runtime::join_all;
 
 /// Fails if another node of the cluster is still running below the last release's level. Call this before anything is
 /// written, so that the earlier version can start on the directory again.
+///
+/// A peer that gives no valid answer counts as stopped: its address may belong to a proxy or another program by now.
 pub(super) async fn refuse_mixed_cluster(data_dir: &DataDir, tls: Option<&Tls>) -> anyhow::Result<()> {
     if datadir::level(data_dir.path())? >= Some(Level::LAST_RELEASE) || !data_dir.holds_data()? {
         return Ok(());
@@ -32,12 +34,13 @@ pub(super) async fn refuse_mixed_cluster(data_dir: &DataDir, tls: Option<&Tls>) 
 }
 
 /// Marks what remains to be done for the directory's level, and then locks the builds before the last release out.
-pub(super) fn begin_upgrade(data_dir: &DataDir) -> Result<(), DataDirError> {
+pub(super) fn begin_upgrade(data_dir: &DataDir, is_clustered: bool) -> Result<(), DataDirError> {
     let (path, level) = (data_dir.path(), datadir::level(data_dir.path())?);
     if level == Some(Level::SEARCH) {
         datadir::set_marker(path, memory_check::DUE, true)?;
     }
-    if level < Some(Level::LAST_RELEASE) && data_dir.cluster_id()?.is_some() {
+    // An empty directory gets the marker too, because its node may join a cluster whose upgrade is unfinished.
+    if level < Some(Level::LAST_RELEASE) && is_clustered {
         datadir::set_marker(path, datadir::UPGRADING, true)?;
     }
     datadir::require_level(path, Level::LAST_RELEASE)

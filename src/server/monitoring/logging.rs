@@ -91,7 +91,7 @@ impl Write for Output {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum LoggingError {
+pub(crate) enum LoggingError {
     #[error("cannot open the log file '{path}'")]
     File { path: String, source: io::Error },
     #[error("logging is already initialized")]
@@ -99,7 +99,7 @@ pub enum LoggingError {
 }
 
 /// Starts logging to `logfile`, or to stdout. Can be called only once per process.
-pub fn start(settings: &Settings) -> Result<(), LoggingError> {
+pub(crate) fn start(settings: &Settings) -> Result<(), LoggingError> {
     let (filter, handle) = reload::Layer::new(targets(settings.word(Setting::Loglevel)));
     let path = settings.string(Setting::Logfile);
     let ansi = path.is_empty() && io::stdout().is_terminal();
@@ -160,13 +160,13 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Writes raw lines to the log, without a timestamp or level.
-pub fn print(text: &str) {
+pub(crate) fn print(text: &str) {
     let mut output = Output::now();
     // Ignore errors: the reader may have gone away.
     let _ = output.write_all(lines(text).to_string().as_bytes()).and_then(|()| output.flush());
 }
 
-pub fn reopen() {
+pub(crate) fn reopen() {
     let Some(log) = LOG_FILE.get() else { return };
     match log.reopen() {
         Ok(()) => tracing::info!(path = %log.path.display(), "reopened the log file"),
@@ -175,7 +175,7 @@ pub fn reopen() {
 }
 
 /// Applies a changed `loglevel`. A no-op if [`start`] was not called.
-pub fn apply_level(settings: &Settings) {
+pub(crate) fn apply_level(settings: &Settings) {
     if let Some(handle) = FILTER.get() {
         // This fails only if the subscriber is gone, in which case nothing is logged anyway.
         let _ = handle.reload(targets(settings.word(Setting::Loglevel)));

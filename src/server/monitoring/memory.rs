@@ -3,17 +3,17 @@
 use std::ops::Range;
 use std::sync::LazyLock;
 
-pub use crate::cluster::{AllocatorUsage, allocator};
-pub use crate::stats::machine::{allowed_total, container_limit, machine_total};
+pub(crate) use crate::cluster::{AllocatorUsage, allocator};
+pub(crate) use crate::stats::machine::{allowed_total, container_limit, machine_total};
 use crate::types::compaction;
 
 /// Returns the resident set size of the process in bytes.
-pub fn resident_set() -> u64 {
+pub(crate) fn resident_set() -> u64 {
     crate::stats::usage::memory_bytes(|pages| pages.resident)
 }
 
 /// Releases the allocator's free pages to the operating system (`MEMORY PURGE`).
-pub fn purge() {
+pub(crate) fn purge() {
     crate::runtime::purge_allocator();
 }
 

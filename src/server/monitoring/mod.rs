@@ -3,8 +3,8 @@
 pub(super) mod compaction;
 mod failures;
 pub(super) mod health;
-pub mod logging;
-pub mod memory;
+pub(crate) mod logging;
+pub(crate) mod memory;
 pub(super) mod overload;
 mod problems;
 mod status;

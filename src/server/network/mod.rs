@@ -6,6 +6,6 @@ pub(super) mod member_ports;
 pub(super) mod ports;
 pub(super) mod remote;
 pub(super) mod sentinel;
-pub mod tls;
+pub(crate) mod tls;
 pub(super) mod topology;
 pub(super) mod unix_socket;

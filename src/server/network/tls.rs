@@ -46,10 +46,10 @@ const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The expiry time and serial number of a certificate. For a file with several, the one that expires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Expiry {
-    pub unix_seconds: i64,
+pub(crate) struct Expiry {
+    pub(crate) unix_seconds: i64,
     /// The serial number in hexadecimal.
-    pub serial: String,
+    pub(crate) serial: String,
 }
 
 /// The inode, the size and the change time of the certificate, the key and the CA file.
@@ -82,9 +82,9 @@ pub struct Tls {
     /// A log rate limit for each cause of failed handshakes, so that a port scanner does not hide other causes.
     logged_failures: Mutex<HashMap<Failure, Seldom>>,
     /// Handshakes that failed, timed out or were evicted by newer ones.
-    pub failed_handshakes: AtomicU64,
+    pub(crate) failed_handshakes: AtomicU64,
     /// Reloads that left the old certificates in use.
-    pub failed_reloads: AtomicU64,
+    pub(crate) failed_reloads: AtomicU64,
 }
 
 impl Tls {
@@ -111,16 +111,16 @@ impl Tls {
         self.bus.clone()
     }
 
-    pub fn port(&self) -> Option<u16> {
+    pub(crate) fn port(&self) -> Option<u16> {
         self.settings.port(Setting::TlsPort)
     }
 
-    pub fn serves(&self, local: SocketAddr) -> bool {
+    pub(crate) fn serves(&self, local: SocketAddr) -> bool {
         self.port() == Some(local.port())
     }
 
     /// Returns the certificates that expire first, with the names that INFO and the metrics use for their files.
-    pub fn expiries(&self) -> [(&'static str, Option<Expiry>); 2] {
+    pub(crate) fn expiries(&self) -> [(&'static str, Option<Expiry>); 2] {
         let loaded = self.loaded.read();
         [("server", loaded.server.clone()), ("ca", loaded.authority.clone())]
     }
@@ -235,7 +235,7 @@ impl Tls {
     }
 
     /// Returns the user that a client's certificate names, with `tls-auth-clients-user CN`.
-    pub fn user_of(&self, stream: &Stream) -> Option<String> {
+    pub(crate) fn user_of(&self, stream: &Stream) -> Option<String> {
         stream.certificate().filter(|_| self.settings.word(Setting::TlsAuthClientsUser) == "CN").and_then(common_name)
     }
 

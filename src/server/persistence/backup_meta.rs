@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use crate::backup::{Details, Meta};
+use crate::cluster::legacy::settings::kept_value;
 use crate::server::Server;
 use crate::server::scripts::{LIBRARY, SCRIPT};
 
@@ -39,7 +40,11 @@ impl Server {
 
     fn meta(&self) -> Meta {
         let texts = |prefix| self.metadata().map(|it| it.map_prefixed(prefix, |_, text| text.to_vec()));
-        let settings = self.settings.changed_cluster_wide().into_iter();
+        // A value that nobody has chosen must not follow a restore into a newer cluster.
+        let state = self.cluster.as_ref().and_then(|node| node.state());
+        let is_chosen =
+            |setting| state.as_ref().is_none_or(|state| kept_value(state, &self.settings, setting).is_none());
+        let settings = self.settings.changed_cluster_wide().into_iter().filter(|(setting, _)| is_chosen(*setting));
         let mut keyspaces = Vec::new();
         self.keyspace_rules().encode(&mut keyspaces);
         Meta {

@@ -26,7 +26,7 @@ impl Server {
         self.cluster.as_ref().inspect(|node| backups.attach(node));
     }
 
-    pub fn backup_status(&self) -> BackupStatus {
+    pub(crate) fn backup_status(&self) -> BackupStatus {
         self.backups.get().map(|backups| backups.status()).unwrap_or_default()
     }
 }

@@ -7,5 +7,5 @@ pub(super) mod log_retention;
 mod lost_files;
 pub mod repair;
 pub(super) mod restoring;
-pub mod save;
+pub(crate) mod save;
 pub(super) mod snapshot_flags;

@@ -31,7 +31,7 @@ Use --new-identity on a copy that is to run beside its original, before you star
 a cluster the same name. They become a cluster of their own, which writes neither to the original's nodes nor to its \
 backup archive.";
 
-pub fn repair_command() -> Command {
+pub(crate) fn repair_command() -> Command {
     let dir = Arg::new("dir")
         .long("dir")
         .value_name("DIR")
@@ -72,7 +72,7 @@ impl From<&ArgMatches> for RepairOptions {
     }
 }
 
-pub fn log_options(dir: &Path, policy: FsyncPolicy) -> LogOptions {
+pub(crate) fn log_options(dir: &Path, policy: FsyncPolicy) -> LogOptions {
     let dir = dir.to_owned();
     let snapshots = move |group: ShardId| {
         snapshot::contained(&match group {
@@ -84,7 +84,7 @@ pub fn log_options(dir: &Path, policy: FsyncPolicy) -> LogOptions {
 }
 
 /// Opens the log in a data directory. If it is damaged, the error tells the operator what to do.
-pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog>> {
+pub(crate) fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog>> {
     let has_copies = options.has_copies;
     SharedLog::open(&dir.join("log"), options).map_err(|error| {
         let is_loss = error.is_damage() && !has_copies;

@@ -10,17 +10,17 @@
 //! durable, and RDB files exist for other programs to read.
 
 mod contents;
-pub mod error;
+pub(crate) mod error;
 mod fetching;
-pub mod images;
+pub(crate) mod images;
 mod known;
 mod last_saves;
 mod load;
 mod ownership;
 pub(in crate::server) mod progress;
-pub mod replay;
+pub(crate) mod replay;
 pub(in crate::server) mod startup;
-pub mod state;
+pub(crate) mod state;
 mod supply;
 mod supplying;
 mod values;
@@ -52,7 +52,7 @@ impl Server {
         self.sum(|shard| shard.stats.dirty.load(Relaxed)) + self.remote_counts.changes()
     }
 
-    pub fn unsaved_changes(&self) -> u64 {
+    pub(crate) fn unsaved_changes(&self) -> u64 {
         self.saves.unsaved(self.changes())
     }
 

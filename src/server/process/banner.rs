@@ -7,23 +7,23 @@ use crate::cluster::node::ClusterNode;
 use crate::settings::{Setting, Settings};
 use crate::types::text::one_line;
 
-pub struct BannerFacts<'a> {
-    pub addresses: &'a [SocketAddr],
+pub(crate) struct BannerFacts<'a> {
+    pub(crate) addresses: &'a [SocketAddr],
     /// See [`DataDir::node_id`](crate::datadir::DataDir::node_id).
-    pub node_id: &'a str,
+    pub(crate) node_id: &'a str,
     /// The number of keys in the data directory, if known.
-    pub keys: Option<u64>,
-    pub cluster: Option<&'a ClusterNode>,
+    pub(crate) keys: Option<u64>,
+    pub(crate) cluster: Option<&'a ClusterNode>,
 }
 
 /// Returns the version, with the commit if `KVORUM_GIT_COMMIT` was set at build time.
-pub fn version() -> String {
+pub(crate) fn version() -> String {
     let version = env!("CARGO_PKG_VERSION");
     option_env!("KVORUM_GIT_COMMIT").map_or_else(|| version.to_owned(), |commit| format!("{version} ({commit})"))
 }
 
 /// Returns the banner, with a trailing newline.
-pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
+pub(crate) fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     let mut text = format!("kvorum {}\n", version());
     let mut line = |label: &str, fact: &str| {
         writeln!(text, "  {label:<12} {}", one_line(fact)).expect("writing to a string does not fail");

@@ -128,18 +128,18 @@ impl Server {
     }
 
     /// Requests a shutdown without a final save.
-    pub fn ask_shutdown(&self) {
+    pub(crate) fn ask_shutdown(&self) {
         self.update_shutdown_state(|ends| ends.asked = true);
         self.shutdown.asked.notify_one();
     }
 
     /// Cancels the shutdown. Returns `false` if there is none, or if it can no longer be aborted.
-    pub fn abort_shutdown(&self) -> bool {
+    pub(crate) fn abort_shutdown(&self) -> bool {
         self.update_shutdown_state(ShutdownState::abort)
     }
 
     /// Waits for a shutdown request. After this returns, the shutdown cannot be aborted.
-    pub async fn shutdown_asked(&self) {
+    pub(crate) async fn shutdown_asked(&self) {
         loop {
             self.shutdown.asked.notified().await;
             if self.update_shutdown_state(ShutdownState::settle) {

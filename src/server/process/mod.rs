@@ -2,7 +2,7 @@
 //!
 //! [`threads::serve`] starts the runtimes, and [`run::run`] opens the data and the ports on them.
 
-pub mod banner;
+pub(crate) mod banner;
 pub mod configuration;
 pub mod daemon;
 mod directory;
@@ -12,4 +12,4 @@ pub mod run;
 pub mod runtime_files;
 pub(super) mod signals;
 pub(super) mod supervisor;
-pub mod threads;
+pub(crate) mod threads;

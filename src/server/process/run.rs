@@ -107,7 +107,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     if Level::newest() < Level::OF_BUILD {
         tracing::warn!("max-feature-level holds this server at level {}; newer features are off", Level::newest());
     }
-    legacy::begin_upgrade(&data_dir)?;
+    legacy::begin_upgrade(&data_dir, clustered)?;
     if !clustered {
         // A standalone server needs no agreement, because no other node reads what it writes.
         datadir::require_level(data_dir.path(), Level::newest())?;

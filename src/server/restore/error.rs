@@ -8,7 +8,7 @@ use crate::shard::resolution::Unresolved;
 use crate::types::{LogIndex, ShardId};
 
 #[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
+pub(crate) enum RestoreError {
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     /// A local file or directory cannot be written.

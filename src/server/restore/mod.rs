@@ -15,10 +15,10 @@ mod rdb;
 mod replay;
 mod verify;
 
-pub use error::RestoreError;
-pub use output::Selection;
-pub use rdb::{RdbOptions, Written, write_rdb};
-pub use replay::{Progress, Stage};
-pub use verify::{Replayed, verify_replay};
+pub(crate) use error::RestoreError;
+pub(crate) use output::Selection;
+pub(crate) use rdb::{RdbOptions, write_rdb};
+pub(crate) use replay::{Progress, Stage};
+pub(crate) use verify::verify_replay;
 
-pub use crate::command::filter_chunks;
+pub(crate) use crate::command::filter_chunks;

@@ -14,9 +14,9 @@ use crate::types::{Db, UnixMs};
 const KEYS_PER_REPORT: u64 = 4096;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
-    pub db: Option<Db>,
-    pub prefix: Option<Vec<u8>>,
+pub(crate) struct Selection {
+    pub(crate) db: Option<Db>,
+    pub(crate) prefix: Option<Vec<u8>>,
 }
 
 impl Selection {

@@ -12,40 +12,40 @@ use crate::shard::resolution::{Share, Standing, resolve};
 use crate::types::UnixMs;
 
 #[derive(Clone, Debug)]
-pub struct RdbOptions {
+pub(crate) struct RdbOptions {
     /// The file, which must not exist.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// An existing directory for temporary files.
-    pub work_dir: PathBuf,
-    pub selection: Selection,
+    pub(crate) work_dir: PathBuf,
+    pub(crate) selection: Selection,
     /// The restore point's time, by the source's expiry clock. Keys that had expired by then are left out.
-    pub expiry_time: UnixMs,
+    pub(crate) expiry_time: UnixMs,
     /// Added to the expiry times of keys and hash fields.
-    pub shift_expiry_ms: i64,
+    pub(crate) shift_expiry_ms: i64,
     /// The source code of the function libraries.
-    pub libraries: Vec<Vec<u8>>,
+    pub(crate) libraries: Vec<Vec<u8>>,
     /// The commands that create the search indexes and their aliases.
-    pub indexes: Vec<Vec<Vec<u8>>>,
+    pub(crate) indexes: Vec<Vec<Vec<u8>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Written {
-    pub keys: u64,
-    pub bytes: u64,
+pub(crate) struct Written {
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
     /// One more than the highest database number that has a key.
-    pub databases: u16,
+    pub(crate) databases: u16,
     /// The number of prepared transactions that were committed.
-    pub committed: usize,
+    pub(crate) committed: usize,
     /// The number of prepared transactions that were dropped because a shard's vote was missing.
-    pub dropped: usize,
+    pub(crate) dropped: usize,
     /// Warnings for the operator, in addition to those of the plan.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// The reason why Redis and Valkey cannot load the file, if there is one.
-    pub portability_warning: Option<String>,
+    pub(crate) portability_warning: Option<String>,
 }
 
 /// Writes the keys that were live at the plan's mark. Blocks the calling task. An error leaves no partial file.
-pub async fn write_rdb(
+pub(crate) async fn write_rdb(
     archive: &Archive,
     plan: &Plan,
     options: &RdbOptions,

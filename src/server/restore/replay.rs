@@ -16,7 +16,7 @@ use crate::types::ShardId;
 use crate::types::tag_prefixes::TagPrefixes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Downloading the shard's image. Progress is in bytes.
     Image,
     /// Replaying the shard's log. Progress is in entries.
@@ -26,14 +26,14 @@ pub enum Stage {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
-    pub shard: ShardId,
-    pub shards_done: usize,
-    pub shards: usize,
-    pub stage: Stage,
+pub(crate) struct Progress {
+    pub(crate) shard: ShardId,
+    pub(crate) shards_done: usize,
+    pub(crate) shards: usize,
+    pub(crate) stage: Stage,
     /// The progress of `stage`, in that stage's unit.
-    pub done: u64,
-    pub total: u64,
+    pub(crate) done: u64,
+    pub(crate) total: u64,
 }
 
 impl fmt::Display for Stage {

@@ -11,16 +11,16 @@ use crate::storage::digest::Digest;
 use crate::types::ShardId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replayed {
+pub(crate) struct Replayed {
     /// The number of images that were compared with a replay from the previous image.
-    pub compared: usize,
-    pub entries: u64,
-    pub warnings: Vec<String>,
+    pub(crate) compared: usize,
+    pub(crate) entries: u64,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// For each shard in a full backup, loads the images from the oldest full backup on, and replays the log up to the next
 /// image or to its end. Fails if the resulting keys, slots or transactions differ from the next image's. Blocking.
-pub async fn verify_replay(
+pub(crate) async fn verify_replay(
     archive: &Archive,
     work_dir: &Path,
     progress: &(dyn Fn(Progress) + Send + Sync),

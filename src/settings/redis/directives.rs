@@ -37,11 +37,11 @@ const MODULE_PREFIXES: [&str; 10] =
     ["search-", "ts-", "bf-", "cf-", "search.", "json.", "rejson.", "bf.", "lua.", "redisgears_2."];
 
 #[derive(Clone, Debug)]
-pub struct Rename {
-    pub place: Place,
-    pub from: Vec<u8>,
+pub(crate) struct Rename {
+    pub(crate) place: Place,
+    pub(crate) from: Vec<u8>,
     /// The new name. If empty, the command is disabled.
-    pub to: Vec<u8>,
+    pub(crate) to: Vec<u8>,
 }
 
 pub(in crate::settings) struct UserLine {

@@ -3,10 +3,10 @@
 mod directives;
 mod include;
 mod rewrite;
-pub mod syntax;
+pub(crate) mod syntax;
 
 pub(super) use directives::Progress;
-pub use directives::Rename;
+pub(crate) use directives::Rename;
 pub(super) use include::TEXT_MAX_BYTES;
 
 use super::table::Setting;

@@ -26,7 +26,7 @@ use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// Error for a script, a commit or a cross-engine command that uses another shard's keys.
-pub const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
+pub(crate) const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
 
 /// Error for a script's command on an undeclared key in a locked slot.
 pub(in crate::shard) const LOCKED_IN_SCRIPT: &str =
@@ -37,9 +37,9 @@ pub(in crate::shard) const LOCKED_IN_SCRIPT: &str =
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moved {
     /// The shard that rejected the batch.
-    pub shard: ShardId,
+    pub(crate) shard: ShardId,
     /// The slots that the shard does not own, each with the shard to which it last went. May be empty.
-    pub slots: Vec<(Slot, Option<ShardId>)>,
+    pub(crate) slots: Vec<(Slot, Option<ShardId>)>,
 }
 
 /// The shard to which the responding shard last gave a slot, if known.
@@ -66,7 +66,7 @@ pub struct Needs {
 impl Needs {
     /// Adds a command's slots. A command on all keys needs all slots if it writes or `is_inner` (in a block or script).
     #[inline]
-    pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
+    pub(crate) fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
         match slot_of_only_key(spec, args) {
             Some(slot) => self.add_slot(slot),
             None if spec.lacks_a_value(args.len()) => {}
@@ -87,7 +87,7 @@ impl Needs {
         }
     }
 
-    pub fn to_set(&self) -> SlotSet {
+    pub(crate) fn to_set(&self) -> SlotSet {
         match &self.scope {
             Some(scope) => scope.clone(),
             None if self.is_all => SlotSet::all(),
@@ -148,7 +148,7 @@ impl CommandBatch {
     }
 
     /// Returns whether the batch has a write to all keys but no scope.
-    pub fn has_unscoped_write(&self) -> bool {
+    pub(crate) fn has_unscoped_write(&self) -> bool {
         self.scope.is_none() && self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.is_about_all_keys()))
     }
 
@@ -207,7 +207,7 @@ pub(super) fn admits(store: &Store, locks: &Locking, guard: Guard<'_>) -> bool {
 
 /// Returns whether the shard owns all of a command's slots and none is locked. See [`Needs::add`] for `is_inner`.
 #[inline]
-pub fn serves_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
+pub(crate) fn serves_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
     if store.serves_all() {
         return true;
     }
@@ -221,7 +221,7 @@ pub fn serves_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: 
 
 /// Returns whether the shard owns all of a command's slots, locked or not.
 #[inline]
-pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
+pub(crate) fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
     if store.owns_all() {
         return true;
     }
@@ -260,7 +260,7 @@ impl Shard {
 
     /// Returns whether a batch has an unscoped command on all keys although slots have migrated. Release 0.8.0 may
     /// send such a batch until it has read its metadata.
-    pub fn lacks_scope(&self, batch: &CommandBatch) -> bool {
+    pub(crate) fn lacks_scope(&self, batch: &CommandBatch) -> bool {
         batch.scope.is_none()
             && batch.is_about_all_keys()
             && !self.slots.has_first_holdings()

@@ -54,7 +54,8 @@ use crate::shard::queue::mailbox::Mailbox;
 use crate::storage::Kind;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet};
-pub use request::{Blocked, CallOff, Unserved};
+pub(crate) use request::Unserved;
+pub use request::{Blocked, CallOff};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -129,7 +130,7 @@ impl State {
 }
 
 #[derive(Default)]
-pub struct BlockedClients {
+pub(crate) struct BlockedClients {
     count: AtomicUsize,
     state: Mutex<State>,
     has_claims: AtomicBool,
@@ -239,7 +240,7 @@ impl BlockedClients {
         }
     }
 
-    pub fn waited_keys(&self) -> usize {
+    pub(crate) fn waited_keys(&self) -> usize {
         self.state.lock().keys.len()
     }
 

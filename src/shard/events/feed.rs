@@ -32,7 +32,7 @@ const RELEASE_PAUSE_FACTOR: u32 = 10;
 
 /// An item that a shard adds to a feed. It is sent over the bus, so new variants must go at the end.
 #[derive(Clone, Encode, Decode)]
-pub enum Change {
+pub(crate) enum Change {
     /// The description of a key that the replica could not load.
     Skipped(String),
     /// Effects, which may be one shard's part of a transaction across the listed shards.
@@ -40,7 +40,7 @@ pub enum Change {
 }
 
 /// The replication stream of one Redis replica. All shards append to it.
-pub struct Feed {
+pub(crate) struct Feed {
     state: Mutex<State>,
     max_bytes: usize,
     /// Whether changes are only queued here, to be relayed to a feed on another node.
@@ -128,72 +128,72 @@ impl State {
 
 impl Feed {
     /// Creates a feed that ends when more than `max_bytes` are buffered.
-    pub fn new(max_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(max_bytes: usize) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: false, changed: Notify::new() })
     }
 
     /// Like `new`, but for a relayed feed, which is read with [`take_changes`](Self::take_changes).
-    pub fn for_other_node(max_bytes: usize) -> Arc<Self> {
+    pub(crate) fn for_other_node(max_bytes: usize) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: true, changed: Notify::new() })
     }
 
     /// Sets whether a key that the replica cannot load ends the feed.
-    pub fn refuse_skips(&self, refuses: bool) {
+    pub(crate) fn refuse_skips(&self, refuses: bool) {
         self.state.lock().refuses_skips = refuses;
     }
 
-    pub fn max_bytes(&self) -> usize {
+    pub(crate) fn max_bytes(&self) -> usize {
         self.max_bytes
     }
 
     /// Registers all shards that will append to the feed. Must precede the first append, unless the feed is relayed.
-    pub fn begin(&self, shards: &[ShardId]) {
+    pub(crate) fn begin(&self, shards: &[ShardId]) {
         self.state.lock().shards.extend(shards);
     }
 
-    pub fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         !self.state.lock().shards.is_empty()
     }
 
     /// Records that `node` has sent all writes that were acknowledged before `at`.
-    pub fn note_current(&self, node: NodeId, at: Instant) {
+    pub(crate) fn note_current(&self, node: NodeId, at: Instant) {
         self.change(|state| _ = state.current_at.insert(node, at));
     }
 
     /// Returns false if the feed has ended, or if changes may be delayed on another node.
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         let state = self.state.lock();
         state.end.is_none() && state.all_nodes_are_current()
     }
 
     /// Returns the replication offset: the total number of bytes added, including those that are still held back.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         let mut state = self.state.lock();
         state.release();
         state.taken_bytes + (state.bytes.len() + state.joining.bytes) as u64
     }
 
     /// Appends a change. A skipped key is reported at most once.
-    pub fn add(&self, change: &Change) {
+    pub(crate) fn add(&self, change: &Change) {
         self.change(|state| state.add(change, self.is_relayed));
     }
 
     /// Ends the feed. The replica then reconnects for a full resynchronization.
-    pub fn end(&self, why: &str) {
+    pub(crate) fn end(&self, why: &str) {
         self.change(|state| state.end = Some(why.to_owned()));
     }
 
-    pub fn skipped_keys(&self) -> usize {
+    pub(crate) fn skipped_keys(&self) -> usize {
         self.state.lock().skipped.len()
     }
 
     /// Appends a request that does not depend on the selected database.
-    pub fn push(&self, args: &[&[u8]]) {
+    pub(crate) fn push(&self, args: &[&[u8]]) {
         self.push_encoded(&request(args));
     }
 
     /// Like `push`, for encoded requests. Returns their offset, unless the feed has ended.
-    pub fn push_encoded(&self, requests: &[u8]) -> Option<u64> {
+    pub(crate) fn push_encoded(&self, requests: &[u8]) -> Option<u64> {
         let mut offset = None;
         self.change(|state| {
             offset = Some(state.taken_bytes + state.bytes.len() as u64);
@@ -203,7 +203,7 @@ impl Feed {
     }
 
     /// Waits for buffered bytes and returns them. Fails with the reason once the feed has ended.
-    pub async fn take(&self) -> Result<Vec<u8>, String> {
+    pub(crate) async fn take(&self) -> Result<Vec<u8>, String> {
         self.wait_for(|state| {
             // Another node's writes are delayed, and the buffered writes may depend on them, so send nothing.
             if !state.all_nodes_are_current() {
@@ -217,7 +217,7 @@ impl Feed {
     }
 
     /// Waits for changes queued for another node and returns them. Fails with the reason once the feed has ended.
-    pub async fn take_changes(&self) -> Result<Vec<Change>, String> {
+    pub(crate) async fn take_changes(&self) -> Result<Vec<Change>, String> {
         self.wait_for(|state| {
             state.relayed_bytes = 0;
             std::mem::take(&mut state.relayed)

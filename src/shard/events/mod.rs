@@ -47,7 +47,7 @@ impl Events {
     }
 
     #[inline]
-    pub fn blocked(&self) -> &BlockedClients {
+    pub(crate) fn blocked(&self) -> &BlockedClients {
         &self.blocked
     }
 

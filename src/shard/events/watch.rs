@@ -41,15 +41,15 @@ use crate::types::{Db, Slot, SlotSet};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchId {
     /// A random number that the leader chose when it opened the shard.
-    pub origin: u64,
+    pub(crate) origin: u64,
     /// A counter that restarts when the shard is opened, so it is unique only within one `origin`.
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 /// Memory overhead of a watched key, excluding its name.
 const WATCHED_KEY_BYTES: usize = 160;
 /// How long a watch is kept for a client of another node, which may disappear without notice. A later EXEC gets nil.
-pub const REMOTE_WATCH_LASTS: Duration = Duration::from_secs(3600);
+pub(crate) const REMOTE_WATCH_LASTS: Duration = Duration::from_secs(3600);
 
 fn bytes_of(key: &[u8]) -> usize {
     // The key is stored twice: in the index and in the watch's list.

@@ -90,7 +90,7 @@ impl Shard {
     }
 
     /// Returns whether this replica is in service and neither diverged nor corrupt.
-    pub fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         !self.lifecycle.is_out_of_service() && !self.group().is_contradicted() && self.recovery.damage().is_none()
     }
 }

@@ -159,7 +159,7 @@ impl Shard {
 
     /// Records that a backup must not replay past this point, because a cluster's shard has different initial slots.
     /// Blocks on I/O.
-    pub fn note_conversion(&self) {
+    pub(crate) fn note_conversion(&self) {
         self.recovery.note_departure(LogIndex(self.applied_index().0 + 1), "the server became a cluster");
     }
 }

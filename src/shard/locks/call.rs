@@ -2,7 +2,7 @@
 //!
 //! These types are sent over the bus, so new variants must go at the end.
 
-pub use super::event::Event;
+pub(crate) use super::event::Event;
 use super::step::{Answer, Step, TransactionId};
 use crate::codec::{Decode, Encode};
 use crate::pubsub::TrackerId;
@@ -10,16 +10,16 @@ use crate::resp::Protocol;
 use crate::shard::{Probe, WatchId};
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
-pub const SLOTS_LOCKED: &str =
+pub(crate) const SLOTS_LOCKED: &str =
     "TRYAGAIN a transaction across shards has locked the slots of these keys; the command was not executed";
 
-pub const REPLIES_TOO_LONG: &str =
+pub(crate) const REPLIES_TOO_LONG: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were not executed";
 
-pub type WatchedKeys = Vec<(Db, Vec<u8>)>;
+pub(crate) type WatchedKeys = Vec<(Db, Vec<u8>)>;
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
-pub enum Call {
+pub(crate) enum Call {
     /// Proposes steps at the leader. Returns [`Response::Stepped`].
     Steps(Steps),
     /// Asks the leader whether watches are still valid. The result is final once their keys are locked. Returns
@@ -80,17 +80,17 @@ impl From<Step> for Call {
 /// All keys of a prepared write must be covered by the locks of its `Prepare`. Unless the command can be split by key,
 /// its keys must be in one engine. A transaction that has locked all slots of all shards can prepare a flush or SWAPDB.
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
-pub struct Steps {
-    pub steps: Vec<Step>,
+pub(crate) struct Steps {
+    pub(crate) steps: Vec<Step>,
     /// How long a `Lock`, or a `Prepare` without locks, waits in line. A timeout logs nothing, and gives `Busy` or
     /// `Occupied`. A lone `Commit` waits this long to share an entry, unless others wait for locks or are blocked.
-    pub wait_ms: u64,
+    pub(crate) wait_ms: u64,
     /// The client that receives a `Commit`'s replies and counts as the writer for client-side caching.
-    pub client: Client,
+    pub(crate) client: Client,
     /// The trial's notifications. They are published when a `Commit` or a `Release` answers `Done`.
-    pub events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
     /// Whether a `Prepare` may exceed `maxmemory`, as Redis allows for RENAME or after a script's first write.
-    pub is_admitted: bool,
+    pub(crate) is_admitted: bool,
 }
 
 /// One call of a trial: actions on a private fork of the written keys. No other client sees the changes.
@@ -100,26 +100,26 @@ pub struct Steps {
 /// than `Lock` is applied, when a call fails other than with `Behind`, when it has been idle long enough to be overdue,
 /// or when the replica's data is replaced.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
-pub struct Try {
-    pub id: TransactionId,
+pub(crate) struct Try {
+    pub(crate) id: TransactionId,
     /// The number of this run of the transaction. Each run starts with an empty fork.
-    pub run: u32,
+    pub(crate) run: u32,
     /// The number of earlier calls of this run for which the replica returned [`Response::Tried`].
-    pub calls_before: u32,
+    pub(crate) calls_before: u32,
     /// The entry that the replica must have applied: that of the transaction's last `Lock` on this shard.
-    pub after: LogIndex,
+    pub(crate) after: LogIndex,
     /// How long to wait for entry `after` before responding with [`Response::Behind`].
-    pub wait_ms: u64,
-    pub time: UnixMs,
-    pub client: Client,
+    pub(crate) wait_ms: u64,
+    pub(crate) time: UnixMs,
+    pub(crate) client: Client,
     /// Limit on the combined size of the fork and all values that the run fetches from this shard.
-    pub max_bytes: u64,
-    pub actions: Vec<Action>,
+    pub(crate) max_bytes: u64,
+    pub(crate) actions: Vec<Action>,
 }
 
 /// An operation that runs outside the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Action {
+pub(crate) enum Action {
     /// A read, or a write that could be [prepared](Steps), but no script. See also `actions/all_keys.rs`.
     Command {
         db: Db,
@@ -133,7 +133,7 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Replied {
         /// The reply, which may be an error.
         reply: Vec<u8>,
@@ -152,7 +152,7 @@ pub enum Outcome {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Value {
+pub(crate) struct Value {
     /// The encoded [`Object`](crate::storage::Object).
     pub object: Vec<u8>,
     pub expires_at: Option<UnixMs>,
@@ -160,7 +160,7 @@ pub struct Value {
 
 /// The client properties that a shard needs. The default is RESP2, with no tracking and no reply limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Client {
+pub(crate) struct Client {
     is_resp3: bool,
     no_touch: bool,
     tracker: u64,
@@ -169,32 +169,32 @@ pub struct Client {
 
 impl Client {
     /// `reply_max_bytes` limits the total size of one call's replies; 0 means no limit.
-    pub fn new(protocol: Protocol, touch: bool, tracker: TrackerId, reply_max_bytes: usize) -> Self {
+    pub(crate) fn new(protocol: Protocol, touch: bool, tracker: TrackerId, reply_max_bytes: usize) -> Self {
         Self { is_resp3: protocol == Protocol::Resp3, no_touch: !touch, tracker: tracker.0, reply_max_bytes }
     }
 
-    pub fn protocol(self) -> Protocol {
+    pub(crate) fn protocol(self) -> Protocol {
         if self.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 }
     }
 
     /// Returns whether the client's lookups count as key accesses.
-    pub fn touch(self) -> bool {
+    pub(crate) fn touch(self) -> bool {
         !self.no_touch
     }
 
-    pub fn tracker(self) -> TrackerId {
+    pub(crate) fn tracker(self) -> TrackerId {
         TrackerId(self.tracker)
     }
 
     /// Returns this client with its reply limit divided by `shares`.
     #[must_use]
-    pub fn with_share(self, shares: usize) -> Self {
+    pub(crate) fn with_share(self, shares: usize) -> Self {
         Self { reply_max_bytes: self.reply_max_bytes.div_ceil(shares.max(1)), ..self }
     }
 
     /// Returns this client with its reply limit reduced by `bytes`.
     #[must_use]
-    pub fn behind(self, bytes: usize) -> Self {
+    pub(crate) fn behind(self, bytes: usize) -> Self {
         Self { reply_max_bytes: self.room_behind(bytes), ..self }
     }
 
@@ -206,7 +206,7 @@ impl Client {
 
 /// The result of a [`Call`]. After any failure except `Unknown`, no step of the call was or will be applied.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
-pub enum Response {
+pub(crate) enum Response {
     /// The steps were applied on the leader, or nothing was logged and all answers are `Busy`.
     Stepped {
         /// One answer for each step. An applied `Keys` step has none.
@@ -266,7 +266,7 @@ pub enum Response {
 
 impl Response {
     /// Returns the vote in a response to `Settle` or `Withdraw`.
-    pub fn vote(&self) -> Option<Answer> {
+    pub(crate) fn vote(&self) -> Option<Answer> {
         match self {
             Self::Stepped { answers, .. } => answers.first().copied(),
             // A deleted shard may have committed and forgotten the transaction before it was retired.

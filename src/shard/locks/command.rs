@@ -66,7 +66,7 @@ impl Work {
 
 impl Operation {
     /// Returns all keys of a write, including those that it only reads, or `None` for a flush or a swap.
-    pub fn written_keys(&self) -> Option<Vec<(Db, &[u8])>> {
+    pub(crate) fn written_keys(&self) -> Option<Vec<(Db, &[u8])>> {
         match self {
             Self::Command { db, args } => match Command::parse(*db, args).filter(Command::is_write) {
                 Some(write) => (!write.spec.is_about_all_keys()).then(|| write.keys(u16::MAX)),
@@ -78,7 +78,7 @@ impl Operation {
     }
 
     /// Returns the keys to which the operation may add elements.
-    pub fn pushed_keys(&self) -> Vec<(Db, &[u8])> {
+    pub(crate) fn pushed_keys(&self) -> Vec<(Db, &[u8])> {
         match self {
             Self::Command { db, args } => {
                 Command::parse(*db, args).map(|it| pushed_keys(it.spec, *db, &it.args)).unwrap_or_default()
@@ -91,7 +91,7 @@ impl Operation {
 
 impl Step {
     /// Returns whether this is a `Prepare` whose work is not read-only.
-    pub fn prepares_writes(&self) -> bool {
+    pub(crate) fn prepares_writes(&self) -> bool {
         let writes = |operation: &Operation| match operation {
             Operation::Command { db, args } => Command::parse(*db, args).is_none_or(|command| command.is_write()),
             Operation::Put { .. } | Operation::EndArrivals => true,

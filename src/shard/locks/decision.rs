@@ -8,7 +8,7 @@ use super::step::{Answer, Basis, Step, TransactionId};
 use crate::types::UnixMs;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// Send `Commit` with this time to all shards.
     Commit(UnixMs),
     /// Send `Abort` to all shards. Nothing was written, so the driver may retry with a new ID. A pipeline retries only
@@ -24,7 +24,7 @@ pub enum Decision {
 ///
 /// A `Prepare` that is known not to have been executed counts as [`Answer::No`], and a deleted shard as
 /// [`Answer::Forgotten`]. A `Settle` that was not executed counts as no answer.
-pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
+pub(crate) fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
     let (mut latest, mut is_complete, mut is_refused, mut is_forgotten) = (None, true, false, false);
     for answer in answers {
         match answer {
@@ -45,17 +45,17 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
 }
 
 /// Returns the steps that abort a pipeline's part and report whether the shard executed it. They must share one entry.
-pub fn confirmed_abort(id: TransactionId, basis: Basis) -> [Step; 2] {
+pub(crate) fn confirmed_abort(id: TransactionId, basis: Basis) -> [Step; 2] {
     [Step::Settle { id, basis }, Step::Abort { id }]
 }
 
 /// Given the first answer to [`confirmed_abort`], returns whether the part was not executed and never will be.
-pub fn is_aborted(answer: Option<Answer>) -> bool {
+pub(crate) fn is_aborted(answer: Option<Answer>) -> bool {
     matches!(answer, Some(Answer::Prepared { .. } | Answer::No))
 }
 
 /// Given all answers to `Commit`, returns whether the driver may send `Forget`. If not, the leaders forget later.
-pub fn may_forget(answers: impl IntoIterator<Item = Option<Answer>>) -> bool {
+pub(crate) fn may_forget(answers: impl IntoIterator<Item = Option<Answer>>) -> bool {
     answers
         .into_iter()
         .all(|answer| matches!(answer, Some(Answer::Done | Answer::Committed { .. } | Answer::CommittedAlone { .. })))
@@ -66,7 +66,7 @@ pub fn may_forget(answers: impl IntoIterator<Item = Option<Answer>>) -> bool {
 ///
 /// `phase` and `time` come from the leader's own record. `others` are all other shards' answers to `Settle`; a deleted
 /// shard counts as [`Answer::Forgotten`]. The step is safe however late it is applied.
-pub fn settle(
+pub(crate) fn settle(
     id: TransactionId,
     phase: Phase,
     time: UnixMs,

@@ -8,18 +8,18 @@ use crate::types::Db;
 
 /// A keyspace notification whose class is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub(crate) struct Event {
     /// The event name, such as `lpush`.
-    pub name: String,
-    pub db: Db,
-    pub key: Vec<u8>,
+    pub(crate) name: String,
+    pub(crate) db: Db,
+    pub(crate) key: Vec<u8>,
     /// The affected hash fields. If any, the encoding starts with an empty name, then the fields.
     fields: Vec<Vec<u8>>,
 }
 
 impl Event {
     /// Converts the notifications whose classes `filter` enables.
-    pub fn all_of(filter: EventFilter, notifications: Vec<Notification>) -> Vec<Self> {
+    pub(crate) fn all_of(filter: EventFilter, notifications: Vec<Notification>) -> Vec<Self> {
         let has_fields = filter.names_fields();
         let event = |Notification { name, db, key, fields, .. }| Self {
             name: name.to_owned(),
@@ -31,7 +31,7 @@ impl Event {
     }
 
     /// Publishes the event on each kind of channel that `filter` enables.
-    pub fn publish(&self, pubsub: &PubSub, filter: EventFilter) {
+    pub(crate) fn publish(&self, pubsub: &PubSub, filter: EventFilter) {
         channels::publish(pubsub, filter, (&self.name, self.db, &self.key), &self.fields);
     }
 }

@@ -44,18 +44,18 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
-pub use call::{
-    Action, Call, Client, Event, Outcome, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys,
-};
+pub(crate) use call::{Action, Client, Outcome, Value};
+pub(crate) use call::{Call, Event, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, WatchedKeys};
 pub(crate) use command::Command;
-pub use decision::{Decision, confirmed_abort, decide, is_aborted, may_forget, settle};
+pub(crate) use decision::{Decision, confirmed_abort, decide, is_aborted, may_forget, settle};
 pub(super) use line::{Mode, Ticket};
-pub use names::LockName;
+pub(crate) use names::LockName;
 pub(crate) use names::LockNames;
 pub(super) use pending::PendingSteps;
-pub use state::{Applied, Locks, Phase, Transaction};
+pub(crate) use state::Transaction;
+pub(crate) use state::{Applied, Locks, Phase};
 pub(super) use state::{KeyLocks, StoredLocks};
-pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
+pub(crate) use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
 use super::events::key_events::KeySubscriber;
 use super::{Shard, serves_keys};
@@ -75,7 +75,7 @@ use trials::Trials;
 const LASTING_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub struct Locking {
+pub(crate) struct Locking {
     /// Changed by the state machine under the store's write lock. `renew` updates timestamps without that lock.
     known: RwLock<Known>,
     arrivals: arrivals::Arrivals,
@@ -102,17 +102,17 @@ struct Known {
 
 /// A transaction that a replica has not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenTransaction {
-    pub id: TransactionId,
-    pub phase: Phase,
+pub(crate) struct OpenTransaction {
+    pub(crate) id: TransactionId,
+    pub(crate) phase: Phase,
     /// All the transaction's shards, including this one. Empty until it is prepared.
-    pub shards: Vec<(ShardId, Basis)>,
+    pub(crate) shards: Vec<(ShardId, Basis)>,
     /// The earliest possible commit time, or the actual one once committed.
-    pub time: UnixMs,
+    pub(crate) time: UnixMs,
     /// The slots in which it holds locks.
-    pub slots: Vec<Slot>,
+    pub(crate) slots: Vec<Slot>,
     /// Time since the transaction last took a lock, was renewed or changed phase here. `Promised` does not count.
-    pub age: Duration,
+    pub(crate) age: Duration,
 }
 
 impl Locking {
@@ -125,7 +125,7 @@ impl Locking {
     }
 
     /// Returns the transactions that have not advanced on this replica for at least `age_min`.
-    pub fn open_transactions(&self, age_min: Duration) -> Vec<OpenTransaction> {
+    pub(crate) fn open_transactions(&self, age_min: Duration) -> Vec<OpenTransaction> {
         let (known, now) = (self.known.read(), clock::instant());
         let ages = known.advanced_at.iter().map(|(&id, &at)| (id, now.saturating_duration_since(at)));
         let open = ages.filter(|&(_, age)| age >= age_min).filter_map(|(id, age)| {
@@ -136,7 +136,7 @@ impl Locking {
     }
 
     /// Records that a transaction's driver is still active.
-    pub fn renew(&self, id: TransactionId) {
+    pub(crate) fn renew(&self, id: TransactionId) {
         self.trials.renew(id);
         let Known { advanced_at, renewed_at, .. } = &mut *self.known.write();
         advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
@@ -157,12 +157,12 @@ impl Locking {
     }
 
     /// Ends the wait of the `Commit` steps that are waiting to share a later entry.
-    pub fn hasten_commits(&self) {
+    pub(crate) fn hasten_commits(&self) {
         self.awaited.notify_waiters();
     }
 
     /// Returns whether a slot, or any key in it, is locked in this replica's applied state.
-    pub fn is_locked(&self, slot: Slot) -> bool {
+    pub(crate) fn is_locked(&self, slot: Slot) -> bool {
         self.line.is_any_locked(&[LockName::of_slot(slot)])
     }
 
@@ -186,17 +186,17 @@ impl Locking {
     }
 
     /// Returns the number of slots with any lock in this replica's applied state.
-    pub fn locked_slots(&self) -> usize {
+    pub(crate) fn locked_slots(&self) -> usize {
         self.known.read().locks.locked_slots().len()
     }
 
     /// Returns a counter that changes whenever this replica may have executed a transaction.
-    pub fn commits(&self) -> u64 {
+    pub(crate) fn commits(&self) -> u64 {
         self.known.read().commits
     }
 
     /// Returns the lock epoch in this replica's applied state.
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.known.read().locks.epoch()
     }
 
@@ -250,7 +250,7 @@ impl Shard {
     /// Handles a call from a transaction's driver, or from another shard's leader that is settling a transaction.
     ///
     /// The future may be dropped at any time. Steps that it has already queued are still proposed.
-    pub async fn participate(self: &Arc<Self>, call: Call) -> Response {
+    pub(crate) async fn participate(self: &Arc<Self>, call: Call) -> Response {
         if self.lifecycle.is_out_of_service() {
             return Response::NotLeader(None);
         }
@@ -278,7 +278,7 @@ impl Shard {
     }
 
     /// Adds a `Forget` to the next entry, or proposes it alone after a short delay. Returns false on a non-leader.
-    pub fn forget_soon(&self, id: TransactionId, is_by_leader: bool) -> bool {
+    pub(crate) fn forget_soon(&self, id: TransactionId, is_by_leader: bool) -> bool {
         let is_leader = self.is_leader();
         if is_leader && self.queue.knows_locks() {
             self.queue.submit_forget(id, is_by_leader);

@@ -21,7 +21,7 @@ const HASH_MASK: u64 = (1 << HASH_BITS) - 1;
 
 /// The name of a lock. Names sort by slot, and a slot's own name precedes those of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct LockName(pub(crate) u64);
+pub(crate) struct LockName(pub(crate) u64);
 
 impl LockName {
     pub(crate) fn of_slot(slot: Slot) -> Self {

@@ -32,7 +32,7 @@ use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encod
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Holds locks, which it may lose at any time.
     Locked,
     /// Holds its locks until the votes of all its shards decide the outcome.
@@ -49,40 +49,40 @@ pub enum Phase {
 
 impl Phase {
     /// Returns whether the transaction has voted and still holds its locks and work.
-    pub fn is_prepared(self) -> bool {
+    pub(crate) fn is_prepared(self) -> bool {
         matches!(self, Self::Prepared | Self::Revocable | Self::Promised)
     }
 
-    pub fn is_committed(self) -> bool {
+    pub(crate) fn is_committed(self) -> bool {
         matches!(self, Self::Committed | Self::CommittedAlone)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     pub id: TransactionId,
-    pub phase: Phase,
+    pub(crate) phase: Phase,
     /// The distinct slots in which it holds locks.
     pub slots: Vec<Slot>,
     /// All the transaction's shards, including this one. Empty until it is prepared.
     pub shards: Vec<(ShardId, Basis)>,
     /// The time of the transaction's first lock on this shard.
-    pub since: UnixMs,
+    pub(crate) since: UnixMs,
     /// The earliest possible commit time, or the actual one once committed.
     pub time: UnixMs,
     /// Empty unless the transaction is prepared.
-    pub work: Work,
+    pub(crate) work: Work,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    pub answer: Answer,
+pub(crate) struct Applied {
+    pub(crate) answer: Answer,
     /// The slots that had no lock before the step and have one now.
-    pub taken: Vec<Slot>,
+    pub(crate) taken: Vec<Slot>,
     /// The slots whose last lock the step freed.
-    pub freed: Vec<Slot>,
+    pub(crate) freed: Vec<Slot>,
     /// The work that a `Commit` must execute, at the updated [`Transaction::time`].
-    pub work: Option<Work>,
+    pub(crate) work: Option<Work>,
 }
 
 impl From<Answer> for Applied {
@@ -98,7 +98,7 @@ pub(in crate::shard) type KeyLocks = Vec<(TransactionId, Vec<LockName>)>;
 
 /// The transactions of one shard. Locks are exclusive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Locks {
+pub(crate) struct Locks {
     epoch: u64,
     /// The last epoch in which a leader forgot a commit on its own initiative.
     forgot_in: Option<u64>,
@@ -114,35 +114,36 @@ pub struct Locks {
 
 impl Locks {
     /// Returns whether there are no transactions, including committed ones. The epoch may still be nonzero.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.transactions.is_empty()
     }
 
     /// Returns the lock epoch, which never decreases.
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    pub fn oldest(&self) -> Option<UnixMs> {
+    pub(crate) fn oldest(&self) -> Option<UnixMs> {
         self.by_age.first().map(|(since, _)| *since)
     }
 
-    pub fn prepared_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn prepared_bytes(&self) -> usize {
         self.prepared_bytes
     }
 
     /// Returns whether a slot, or any key in it, is locked.
-    pub fn is_locked(&self, slot: Slot) -> bool {
+    pub(crate) fn is_locked(&self, slot: Slot) -> bool {
         self.holder(slot).is_some()
     }
 
     /// Returns a transaction that has locked a slot or a key in it.
-    pub fn holder(&self, slot: Slot) -> Option<TransactionId> {
+    pub(crate) fn holder(&self, slot: Slot) -> Option<TransactionId> {
         self.holders_of(LockName::of_slot(slot)).next()
     }
 
     /// Returns the slots that have any lock, in ascending order.
-    pub fn locked_slots(&self) -> impl ExactSizeIterator<Item = Slot> + '_ {
+    pub(crate) fn locked_slots(&self) -> impl ExactSizeIterator<Item = Slot> + '_ {
         let mut slots = Vec::from_iter(self.names().map(LockName::slot));
         slots.dedup();
         slots.into_iter()
@@ -173,17 +174,18 @@ impl Locks {
         of_keys.map(|(&id, names)| (id, names.clone())).collect()
     }
 
-    pub fn get(&self, id: TransactionId) -> Option<&Transaction> {
+    pub(crate) fn get(&self, id: TransactionId) -> Option<&Transaction> {
         self.transactions.get(&id)
     }
 
     /// Returns all transactions, ordered by ID.
-    pub fn transactions(&self) -> impl ExactSizeIterator<Item = &Transaction> {
+    pub(crate) fn transactions(&self) -> impl ExactSizeIterator<Item = &Transaction> {
         self.transactions.values()
     }
 
     /// Applies a step. `now` is the time of its entry, and `owned` is the set of the shard's slots.
-    pub fn apply(&mut self, step: Step, now: UnixMs, owned: &SlotSet) -> Applied {
+    #[cfg(test)]
+    pub(crate) fn apply(&mut self, step: Step, now: UnixMs, owned: &SlotSet) -> Applied {
         self.apply_to_keys(step, &[], now, owned)
     }
 

@@ -9,11 +9,11 @@ use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
 
 /// Identifies one attempt of a transaction. A retry gets a new ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct TransactionId {
+pub(crate) struct TransactionId {
     /// The low 16 bits of the driver's node ID, followed by 48 random bits that identify its process.
-    pub origin: u64,
+    pub(crate) origin: u64,
     /// Increases with each attempt of that process. Since level 8 it approximates the start time, in microseconds.
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 impl TransactionId {
@@ -24,17 +24,17 @@ impl TransactionId {
     }
 
     /// `random` identifies the driver's process.
-    pub fn new(node: NodeId, random: u64, number: u64) -> Self {
+    pub(crate) fn new(node: NodeId, random: u64, number: u64) -> Self {
         Self { origin: (node.0 << Self::RANDOM_BITS) | (random % (1 << Self::RANDOM_BITS)), number }
     }
 
     /// Returns whether the attempt comes from the process identified by `random`.
-    pub fn is_of_process(self, random: u64) -> bool {
+    pub(crate) fn is_of_process(self, random: u64) -> bool {
         (self.origin ^ random).trailing_zeros() >= Self::RANDOM_BITS
     }
 
     /// Returns whether the driver may be on `node`. Only 16 bits are compared, so several nodes can match.
-    pub fn may_come_from(self, node: NodeId) -> bool {
+    pub(crate) fn may_come_from(self, node: NodeId) -> bool {
         (self.origin ^ (node.0 << Self::RANDOM_BITS)) >> Self::RANDOM_BITS == 0
     }
 }
@@ -54,15 +54,15 @@ impl Rank {
 
 /// The precondition of a [`Step::Prepare`] on one shard. [`Step::Settle`] makes it permanently false.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct Basis {
+pub(crate) struct Basis {
     /// An epoch that the shard had reached before the transaction's first `Prepare` was sent.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// Whether the transaction must already hold the locks. If not, they must be free and the shard still in `epoch`.
-    pub is_locked: bool,
+    pub(crate) is_locked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// A command whose keys are on this shard. It may be a read if [`Work::answers`] is set.
     Command {
         db: Db,
@@ -87,7 +87,7 @@ pub enum Operation {
 
 impl Operation {
     /// Returns the size of the arguments, or of the key and value.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Command { args, .. } => args.iter().map(Vec::len).sum(),
             Self::Put { key, object, .. } => key.len() + object.len(),
@@ -98,21 +98,21 @@ impl Operation {
 
 /// The operations that a shard executes when a transaction commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Work {
-    pub operations: Vec<Operation>,
+pub(crate) struct Work {
+    pub(crate) operations: Vec<Operation>,
     /// Set if there was no trial, so the commit must produce each operation's reply and publish its events.
-    pub answers: bool,
+    pub(crate) answers: bool,
 }
 
 impl Work {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.operations.iter().map(Operation::bytes).sum()
     }
 }
 
 /// A step in a shard's log. If its precondition fails, a step is a no-op unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum Step {
+pub(crate) enum Step {
     /// Adds slots to an unprepared transaction's locks, either all or none. Answers `Locked`, `Busy`, `NotOwned` or
     /// `Refused`.
     ///
@@ -180,7 +180,7 @@ pub enum Step {
 }
 
 impl Step {
-    pub fn id(&self) -> TransactionId {
+    pub(crate) fn id(&self) -> TransactionId {
         match *self {
             Self::Lock { id, .. }
             | Self::Release { id, .. }
@@ -206,7 +206,7 @@ impl Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub enum Answer {
+pub(crate) enum Answer {
     Done,
     Locked {
         /// The time of the transaction's latest lock on this shard.

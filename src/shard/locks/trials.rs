@@ -84,7 +84,7 @@ impl Trials {
 }
 
 impl Try {
-    pub async fn run(&self, shard: &Shard) -> Response {
+    pub(crate) async fn run(&self, shard: &Shard) -> Response {
         if shard.applied_index() < self.after {
             let applied =
                 tokio::time::timeout(Duration::from_millis(self.wait_ms), shard.group().wait_applied(self.after));

@@ -21,11 +21,11 @@ use crate::storage::StorageResult;
 
 /// Identifies one attempt to execute a request, so that its outcome can be queried if the reply is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct RequestId {
+pub(crate) struct RequestId {
     /// A random number that the client's node uses for one request at a time.
-    pub lane: u64,
+    pub(crate) lane: u64,
     /// The number of the attempt within its lane, starting at 1.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

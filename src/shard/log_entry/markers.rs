@@ -12,20 +12,20 @@ use crate::storage::StorageResult;
 
 /// The position of an undoable request among its entry's command records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Marker {
+pub(crate) struct Marker {
     /// The number of commands before the request.
-    pub before: u64,
+    pub(crate) before: u64,
     /// The number of the request's own commands.
-    pub writes: u64,
+    pub(crate) writes: u64,
     /// The number of commands that follow the request in its batch.
-    pub rest: u64,
+    pub(crate) rest: u64,
     /// Whether the request is returned to its sender unexecuted. Set if it has an unlogged script and it or a later
     /// request of the batch writes: followers could not tell whether that script would cancel the writes.
-    pub is_refused: bool,
+    pub(crate) is_refused: bool,
 }
 
 impl Marker {
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for number in [self.before, self.writes, self.rest] {
             push_varint(out, number);
         }
@@ -33,7 +33,7 @@ impl Marker {
     }
 
     /// Decodes the value of [`UNDOABLE`](super::UNDOABLE).
-    pub fn decode_all(value: &[u8]) -> StorageResult<Vec<Self>> {
+    pub(crate) fn decode_all(value: &[u8]) -> StorageResult<Vec<Self>> {
         let (mut reader, mut markers) = (Reader::new(value, ENTRY), Vec::new());
         while reader.remaining() > 0 {
             let (before, writes, rest) = (reader.varint()?, reader.varint()?, reader.varint()?);

@@ -12,7 +12,7 @@ pub(super) const COMMAND: u8 = 1;
 
 /// One record. A command's arguments are decoded into a vector supplied by the caller.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Record<'a> {
+pub(crate) enum Record<'a> {
     Command {
         db: Db,
     },
@@ -79,24 +79,24 @@ pub enum Record<'a> {
 
 /// The precondition of a batch. See `apply/guard.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Guard<'a> {
+pub(crate) struct Guard<'a> {
     /// The number of following command records that belong to the batch.
-    pub writes: u64,
+    pub(crate) writes: u64,
     /// The encoded slots, scope or lock names; `None` means all slots, or with `is_of_owned` all that the shard owns.
     slots: Option<&'a [u8]>,
     /// Whether `slots` is an encoded scope.
     is_scope: bool,
     has_names: bool,
     /// Whether the scope must equal all slots that the shard owns, with no hand-over pending and nothing locked.
-    pub only_whole: bool,
+    pub(crate) only_whole: bool,
     /// Whether the batch needs whichever slots the shard owns.
-    pub is_of_owned: bool,
+    pub(crate) is_of_owned: bool,
 }
 
 impl Guard<'_> {
     /// Returns the slots, if any, to which guarded commands such as FLUSHALL are limited. The shard must own them.
     #[inline]
-    pub fn scope(&self) -> StorageResult<Option<SlotSet>> {
+    pub(crate) fn scope(&self) -> StorageResult<Option<SlotSet>> {
         let Some(bytes) = self.slots.filter(|_| self.is_scope) else { return Ok(None) };
         crate::codec::decode(bytes)
             .map(Some)
@@ -105,7 +105,7 @@ impl Guard<'_> {
 
     /// Returns the slots that the shard must own, or `None` for all (or all owned) slots. Meaningless with a scope.
     #[inline]
-    pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
+    pub(crate) fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
         // The slot is the last two bytes of a little-endian lock name.
         let items = self.slots?.chunks_exact(if self.has_names { 8 } else { 2 });
         Some(items.filter_map(|item| Some(Slot(u16::from_le_bytes(*item.last_chunk()?) % SLOT_COUNT))))
@@ -118,13 +118,13 @@ impl Guard<'_> {
 }
 
 #[derive(Clone)]
-pub struct Records<'a> {
+pub(crate) struct Records<'a> {
     reader: Reader<'a>,
 }
 
 impl<'a> Records<'a> {
     /// Creates a reader over encoded records that have no entry header.
-    pub fn over(records: &'a [u8]) -> Self {
+    pub(crate) fn over(records: &'a [u8]) -> Self {
         Self { reader: Reader::new(records, ENTRY) }
     }
 
@@ -134,7 +134,7 @@ impl<'a> Records<'a> {
 
     /// Returns the next record. For a command, replaces the contents of `args` with its arguments.
     #[inline]
-    pub fn next(&mut self, args: &mut Vec<&'a [u8]>) -> StorageResult<Option<Record<'a>>> {
+    pub(crate) fn next(&mut self, args: &mut Vec<&'a [u8]>) -> StorageResult<Option<Record<'a>>> {
         if self.is_at_command() {
             args.clear();
             Ok(Some(Record::Command { db: self.command(args)? }))

@@ -6,24 +6,24 @@ use crate::shard::log_entry::RequestId;
 use crate::types::{LogIndex, NodeId};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Position {
-    pub term: u64,
+pub(crate) struct Position {
+    pub(crate) term: u64,
     /// The index of a committed entry.
-    pub index: LogIndex,
+    pub(crate) index: LogIndex,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Attempt {
-    pub id: RequestId,
+pub(crate) struct Attempt {
+    pub(crate) id: RequestId,
     /// The attempt can be logged only in this term, and after this index.
-    pub sent_at: Position,
+    pub(crate) sent_at: Position,
     /// Whether the client is on a different node than the leader.
-    pub is_forwarded: bool,
+    pub(crate) is_forwarded: bool,
 }
 
 /// The outcome of an attempt that can no longer be logged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Fate {
+pub(crate) enum Fate {
     Executed {
         /// The replies up to the last request that writes. Requests that were returned unexecuted have none.
         replies: Vec<Vec<u8>>,
@@ -37,7 +37,7 @@ pub enum Fate {
 }
 
 #[derive(Debug, Encode, Decode)]
-pub enum Resolution {
+pub(crate) enum Resolution {
     /// The attempt can no longer be logged, so its outcome is final.
     Fenced(Fate),
     /// The leader is still executing the attempt.

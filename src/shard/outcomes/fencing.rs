@@ -14,7 +14,7 @@ use crate::stats::planted::Bug;
 const RUNNING_WAIT: Duration = Duration::from_millis(200);
 
 /// Marks a forwarded attempt as running. It may be submitted to the queue until this guard is dropped.
-pub struct Admitted(Arc<Shard>, RequestId);
+pub(crate) struct Admitted(Arc<Shard>, RequestId);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
@@ -24,7 +24,7 @@ impl Drop for Admitted {
 
 impl Position {
     /// Returns a replica's current term and applied index.
-    pub fn of(shard: &Shard) -> Self {
+    pub(crate) fn of(shard: &Shard) -> Self {
         Self { term: shard.leadership().borrow().term, index: shard.applied_index() }
     }
 }
@@ -32,7 +32,7 @@ impl Position {
 impl Attempt {
     /// Admits a forwarded attempt. A later query about it cancels its wait through `call_off`. If the attempt is stale
     /// or fenced, the error is the position to use for a retry.
-    pub fn admit(self, shard: &Arc<Shard>, call_off: Option<Arc<CallOff>>) -> Result<Admitted, Position> {
+    pub(crate) fn admit(self, shard: &Arc<Shard>, call_off: Option<Arc<CallOff>>) -> Result<Admitted, Position> {
         let now = Position::of(shard);
         let begin = || shard.outcomes.begin(self.id, self.sent_at.index, call_off);
         if self.sent_at.term == now.term && (shard.counters.planted.has(Bug::NoFence) || begin()) {
@@ -43,7 +43,7 @@ impl Attempt {
     }
 
     /// Ensures that the attempt can no longer be logged, and returns its outcome. Runs on the leader.
-    pub async fn resolve(self, shard: &Shard) -> Resolution {
+    pub(crate) async fn resolve(self, shard: &Shard) -> Resolution {
         let Self { id, sent_at, .. } = self;
         let not_leader = || Resolution::NotLeader(shard.leader().filter(|_| !shard.is_leader()));
         if !shard.is_leader() || !shard.read_barrier().await {

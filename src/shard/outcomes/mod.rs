@@ -27,8 +27,7 @@ use crate::shard::CallOff;
 use crate::shard::log_entry::RequestId;
 use crate::stats::Counters;
 use crate::types::LogIndex;
-pub use attempt::{Attempt, Fate, Position, Resolution};
-pub use fencing::Admitted;
+pub(crate) use attempt::{Attempt, Fate, Position, Resolution};
 
 /// Replies up to this size are kept even when the tables are full.
 const SHORT_REPLIES_BYTES: usize = 256;

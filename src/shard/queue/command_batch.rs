@@ -121,14 +121,14 @@ impl std::ops::Deref for Submission<'_> {
 
 impl CommandBatch {
     /// Requests the end offset of each reply; see `Mailbox::take_ends`. `clear` resets this.
-    pub fn want_ends(&mut self) {
+    pub(crate) fn want_ends(&mut self) {
         self.wants_ends = true;
     }
 
     /// Marks the batch as having a MULTI block that publishes messages, or whose remaining commands run outside the
     /// shard. Clients blocked on keys that it pushes to are then served after its entry rather than within it, unless
     /// the batch carries the block's pub/sub messages. The mark is not forwarded to other nodes.
-    pub fn be_part(&mut self) {
+    pub(crate) fn be_part(&mut self) {
         self.is_part = true;
     }
 
@@ -137,12 +137,12 @@ impl CommandBatch {
         self.is_read_only() && !self.may_publish()
     }
 
-    pub fn is_part(&self) -> bool {
+    pub(crate) fn is_part(&self) -> bool {
         self.is_part
     }
 
     /// Returns the number of heavy commands: all reads, and the writes that satisfy [`is_heavy`].
-    pub fn heavy(&self) -> usize {
+    pub(crate) fn heavy(&self) -> usize {
         self.heavy
     }
 
@@ -151,12 +151,12 @@ impl CommandBatch {
     }
 
     /// Returns whether a log entry has taken the batch's buffer, so that it cannot be resubmitted.
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.log.is_empty() && self.ops.iter().any(|op| matches!(op, Op::Write { .. }))
     }
 
     /// Returns whether the batch has writes other than read-only scripts, which a MULTI block logs as writes.
-    pub fn may_change_data(&self) -> bool {
+    pub(crate) fn may_change_data(&self) -> bool {
         let is_plain_write = |op: &Op| matches!(op, Op::Write { spec } if !spec.flags.has(Flags::SCRIPT));
         self.ops.iter().any(is_plain_write)
             || self.requests().iter().flat_map(|request| &request.steps).any(|step| {
@@ -165,7 +165,7 @@ impl CommandBatch {
     }
 
     /// Returns whether the run time of all commands is roughly independent of the stored values.
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.ops.iter().all(|op| match op {
             Op::Write { spec } | Op::Read { spec, .. } => spec.is_short(),
             Op::Transaction { .. } => true,
@@ -173,7 +173,7 @@ impl CommandBatch {
     }
 
     /// Returns whether all commands are polling writes, which may be answered without a log entry if they find nothing.
-    pub fn only_polls(&self) -> bool {
+    pub(crate) fn only_polls(&self) -> bool {
         self.ops.iter().all(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::POLLS)))
     }
 
@@ -183,17 +183,17 @@ impl CommandBatch {
     }
 
     /// Returns whether the batch or one of its scripts may publish a message.
-    pub fn may_publish(&self) -> bool {
+    pub(crate) fn may_publish(&self) -> bool {
         self.has_message() || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
     }
 
     /// Like `may_publish`, but a script with variable commands counts only if the batch names PUBLISH somewhere.
-    pub fn is_told_to_publish(&self) -> bool {
+    pub(crate) fn is_told_to_publish(&self) -> bool {
         self.has_message() || self.sources.values().any(|source| source.usage().is_told_to_publish(&[&self.log]))
     }
 
     /// Returns whether a write is flagged `DENYOOM`, and so is rejected above `maxmemory`. Scripts do not count.
-    pub fn takes_memory(&self) -> bool {
+    pub(crate) fn takes_memory(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::DENYOOM)))
     }
 
@@ -218,7 +218,7 @@ impl CommandBatch {
     }
 
     /// Restricts a batch of keyless commands, such as FLUSHALL, to the slots in `scope`, which the shard must own.
-    pub fn limit_to(&mut self, scope: SlotSet) {
+    pub(crate) fn limit_to(&mut self, scope: SlotSet) {
         self.scope = Some(scope);
     }
 
@@ -269,7 +269,7 @@ impl CommandBatch {
 
     /// Records that all keys of the last command are in `slot`, so that building the guard need not hash them again.
     #[inline]
-    pub fn note_slot(&mut self, slot: Slot) {
+    pub(crate) fn note_slot(&mut self, slot: Slot) {
         // A script may need more slots than those of its keys.
         if self.slots.len() + 1 == self.ops.len()
             && let Some(Op::Write { spec } | Op::Read { spec, .. }) = self.ops.last()
@@ -322,7 +322,7 @@ impl CommandBatch {
 /// Returns whether a write with `args` arguments is *heavy*: its reply may contain stored data, or its run time is not
 /// bounded by the request's size. SET can return stored data only if it has options.
 #[inline]
-pub fn is_heavy(spec: &CommandSpec, args: usize) -> bool {
+pub(crate) fn is_heavy(spec: &CommandSpec, args: usize) -> bool {
     const PLAIN_SET_ARGS: usize = 3;
     match spec.keys {
         [KeySpec::Range { access: Access::Variable, .. }] => args > PLAIN_SET_ARGS,

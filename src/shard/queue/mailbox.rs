@@ -66,7 +66,7 @@ impl Mailbox {
 
     /// Creates a mailbox for a batch that arrived on a bus connection. It collects entries for the
     /// command logs of the client's node.
-    pub fn of_connection(has_ended: Arc<watch::Sender<bool>>) -> Arc<Self> {
+    pub(crate) fn of_connection(has_ended: Arc<watch::Sender<bool>>) -> Arc<Self> {
         Arc::new(Self { relay: Some(OnceLock::new()), sender_has_left: Some(has_ended), ..Self::default() })
     }
 
@@ -119,23 +119,23 @@ impl Mailbox {
     }
 
     /// Returns whether the last batch is lost: it finished without replies, and this replica does not know its outcome.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed) != 0
     }
 
     /// Clears the lost state. If it was set, returns an index up to which the log does not contain the batch.
-    pub fn take_lost(&self) -> Option<LogIndex> {
+    pub(crate) fn take_lost(&self) -> Option<LogIndex> {
         self.lost.swap(0, Ordering::Relaxed).checked_sub(1).map(LogIndex)
     }
 
     /// Removes and returns the [collected](Self::of_connection) command log entries.
-    pub fn take_relayed(&self) -> VecDeque<Relayed> {
+    pub(crate) fn take_relayed(&self) -> VecDeque<Relayed> {
         let relay = self.relay.as_ref().and_then(OnceLock::get);
         relay.map(|relay| std::mem::take(&mut *relay.lock())).unwrap_or_default()
     }
 
     /// Creates another mailbox for the same client, for a batch on a different shard.
-    pub fn sibling(&self) -> Arc<Self> {
+    pub(crate) fn sibling(&self) -> Arc<Self> {
         let (origin, requester) = (Arc::clone(&self.origin), self.requester.clone());
         let replies_max_bytes = self.replies_max_bytes.load(Ordering::Relaxed).into();
         Arc::new(Self { origin, requester, replies_max_bytes, tracker: self.tracker().0.into(), ..Self::default() })
@@ -143,12 +143,12 @@ impl Mailbox {
 
     /// Sets the size limit for a batch's replies, beyond which they are truncated; 0 means no limit.
     #[inline]
-    pub fn limit_replies(&self, bytes: usize) {
+    pub(crate) fn limit_replies(&self, bytes: usize) {
         self.replies_max_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns and resets the execution time of the last batch. A remote leader reports that time only if it was long.
-    pub fn take_work_ns(&self) -> u64 {
+    pub(crate) fn take_work_ns(&self) -> u64 {
         self.worked_ns.swap(0, Ordering::Relaxed)
     }
 
@@ -158,16 +158,16 @@ impl Mailbox {
     }
 
     /// Sets the client's ID for client-side caching, so that NOLOOP can suppress invalidations for its own writes.
-    pub fn set_tracker(&self, tracker: TrackerId) {
+    pub(crate) fn set_tracker(&self, tracker: TrackerId) {
         self.tracker.store(tracker.0, Ordering::Relaxed);
     }
 
     #[inline]
-    pub fn tracker(&self) -> TrackerId {
+    pub(crate) fn tracker(&self) -> TrackerId {
         TrackerId(self.tracker.load(Ordering::Relaxed))
     }
 
-    pub fn set_origin(&self, origin: Origin) {
+    pub(crate) fn set_origin(&self, origin: Origin) {
         *self.origin.lock() = origin;
     }
 
@@ -177,7 +177,7 @@ impl Mailbox {
     }
 
     /// Wakes the connection so that it rechecks its state.
-    pub fn poke(&self) {
+    pub(crate) fn poke(&self) {
         let waker = {
             let mut state = self.state.lock();
             state.poked = true;
@@ -189,7 +189,7 @@ impl Mailbox {
     }
 
     /// Returns `Ready` if the connection was poked, and otherwise registers the task's waker.
-    pub fn poll_poked(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_poked(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.poked) {
             return Poll::Ready(());
@@ -199,7 +199,7 @@ impl Mailbox {
     }
 
     /// Returns `Ready` when the submitted batch has finished. See [`wait_done`](crate::shard::wait_done).
-    pub fn poll_done(&self, cx: &mut Context<'_>, out: &mut ReplyBuffer) -> Poll<Option<CommandOutcome>> {
+    pub(crate) fn poll_done(&self, cx: &mut Context<'_>, out: &mut ReplyBuffer) -> Poll<Option<CommandOutcome>> {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.done) {
             out.append(&mut state.replies);
@@ -210,7 +210,7 @@ impl Mailbox {
     }
 
     /// Returns the end offset of each reply of the last finished batch, if the batch requested them.
-    pub fn take_ends(&self) -> Vec<usize> {
+    pub(crate) fn take_ends(&self) -> Vec<usize> {
         std::mem::take(&mut self.state.lock().ends)
     }
 
@@ -247,7 +247,7 @@ impl Mailbox {
     /// Returns and resets the number of requests at the end of the last batch that were not executed because a script
     /// accessed other slots. It is 1 after [`serve_read`](crate::shard::Shard::serve_read) of such a script.
     #[inline]
-    pub fn take_handed_back(&self) -> usize {
+    pub(crate) fn take_handed_back(&self) -> usize {
         let requests = self.handed_back.load(Ordering::Relaxed);
         self.hand_back(0);
         requests

@@ -7,9 +7,9 @@ use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 pub struct Replies {
     pub bytes: ReplyBuffer,
     /// The end offset of each reply. Requests beyond the last reply had no effect, and the sender must run them again.
-    pub ends: Vec<usize>,
+    pub(crate) ends: Vec<usize>,
     /// The outcome of the last command or transaction.
-    pub outcome: CommandOutcome,
+    pub(crate) outcome: CommandOutcome,
 }
 
 impl Replies {
@@ -17,7 +17,7 @@ impl Replies {
         Self { ends: vec![bytes.len()], bytes, outcome }
     }
 
-    pub fn outcome_of(reply: &[u8]) -> CommandOutcome {
+    pub(crate) fn outcome_of(reply: &[u8]) -> CommandOutcome {
         let reader = ReplyReader::new(reply);
         match reader.error() {
             Some(text) => failed(&String::from_utf8_lossy(text.trim_ascii_end())),
@@ -26,7 +26,7 @@ impl Replies {
         }
     }
 
-    pub fn error(text: &str, commands: usize, protocol: Protocol) -> Self {
+    pub(crate) fn error(text: &str, commands: usize, protocol: Protocol) -> Self {
         let mut replies = Self { outcome: failed(text), ..Self::default() };
         for _ in 0..commands {
             replies.bytes.reply(protocol).error(text);

@@ -167,7 +167,7 @@ impl<'a> LookUps<'a> {
 
 impl Shard {
     /// Waits until the rows that a batch will probably read are in memory.
-    pub async fn prefetch_rows(&self, batch: &CommandBatch) {
+    pub(crate) async fn prefetch_rows(&self, batch: &CommandBatch) {
         let _counted = (!batch.is_read_only()).then(|| Counted::new(&self.reads.prefetching_writes));
         let mut look_ups = LookUps::default();
         look_ups.add(Records::over(&batch.log));
@@ -204,7 +204,7 @@ impl Shard {
 impl Reads {
     /// Returns whether commands have recently waited for the disk, so that their rows should be prefetched.
     #[inline]
-    pub fn prefetches_rows(&self) -> bool {
+    pub(crate) fn prefetches_rows(&self) -> bool {
         self.credit.0.load(Relaxed) > 0
     }
 
@@ -222,7 +222,7 @@ impl Reads {
     }
 
     /// Returns the number of admitted batches with writes that are waiting for their rows before being submitted.
-    pub fn prefetching_writes(&self) -> u64 {
+    pub(crate) fn prefetching_writes(&self) -> u64 {
         self.prefetching_writes.load(Relaxed)
     }
 }

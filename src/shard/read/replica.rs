@@ -70,13 +70,13 @@ pub enum Executed {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct EngineReport {
-    pub kind: EngineKind,
+pub(crate) struct EngineReport {
+    pub(crate) kind: EngineKind,
     /// The number of keys in all databases.
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// The number of keys with a TTL.
-    pub expires: u64,
-    pub usage: EngineUsage,
+    pub(crate) expires: u64,
+    pub(crate) usage: EngineUsage,
 }
 
 struct ReadPoint {
@@ -102,13 +102,13 @@ impl Shard {
     }
 
     /// Returns whether this replica's last known role is leader. [`Shard::leads`] also checks that it may serve reads.
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         // The log is replayed before the group exists.
         self.group.get().is_some_and(|group| group.leadership().borrow().role == Role::Leader)
     }
 
     /// Accepts the loss of acknowledged entries. See [`crate::raft::Group::trust_log`].
-    pub fn trust_log(&self) {
+    pub(crate) fn trust_log(&self) {
         self.recovery.accept_loss();
         self.group().trust_log();
     }
@@ -119,7 +119,7 @@ impl Shard {
     }
 
     /// Like `replica`, but `None` if the store stays locked unusually long. After a timeout, later callers do not wait.
-    pub fn replica_unless_busy(&self) -> Option<RwLockReadGuard<'_, Store>> {
+    pub(crate) fn replica_unless_busy(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.reads.busy.load(Ordering::Relaxed) {
             return self.try_lock_for_read();
         }
@@ -142,7 +142,7 @@ impl Shard {
     }
 
     /// Returns [`Store::key_counts`] for display. While the store is busy, returns the previous result.
-    pub fn replica_keys_about(&self, db: Db) -> (u64, u64) {
+    pub(crate) fn replica_keys_about(&self, db: Db) -> (u64, u64) {
         let Some(store) = self.replica_unless_busy() else {
             return self.reads.seen_keys.lock().get(&db).copied().unwrap_or_default();
         };
@@ -153,7 +153,7 @@ impl Shard {
 
     /// Returns statistics for the engines in use. While the store is busy, a standalone server waits, and a cluster
     /// node returns the previous result.
-    pub fn engines_about(&self, databases: u16) -> Vec<EngineReport> {
+    pub(crate) fn engines_about(&self, databases: u16) -> Vec<EngineReport> {
         let awaited = if self.is_replicated() { None } else { self.read() };
         if let Some(store) = awaited.or_else(|| self.replica_unless_busy()) {
             let reports = store.engines().map(|(kind, engine)| EngineReport {
@@ -168,13 +168,13 @@ impl Shard {
     }
 
     /// Returns an estimate of this replica's data size. While the store is busy, returns the previous estimate.
-    pub fn bytes_about(&self) -> u64 {
+    pub(crate) fn bytes_about(&self) -> u64 {
         self.sample_usage();
         self.stats.seen_bytes.load(Ordering::Relaxed)
     }
 
     /// Like `bytes_about`, but broken down by engine.
-    pub fn usage_about(&self) -> ReplicaUsage {
+    pub(crate) fn usage_about(&self) -> ReplicaUsage {
         self.sample_usage();
         *self.stats.seen_usage.lock()
     }
@@ -201,7 +201,7 @@ impl Shard {
 
     /// Returns the applied index and the digest of this replica's data. Expiry is evaluated at `now`, or else at the
     /// time of the last applied entry, which gives the same digest on every replica.
-    pub fn replica_digest(&self, now: Option<UnixMs>) -> (LogIndex, Result<[u8; 20], StorageError>) {
+    pub(crate) fn replica_digest(&self, now: Option<UnixMs>) -> (LogIndex, Result<[u8; 20], StorageError>) {
         let store = self.store.read();
         let applied_at = || self.time.applied();
         (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.time.of_read(now))))
@@ -209,12 +209,12 @@ impl Shard {
 
     /// Waits until this leader has applied all acknowledged writes. Returns false if it cannot confirm that it leads.
     /// This relies on the lease, so a reply to a client must also pass the barrier of the request's read policy.
-    pub async fn read_barrier(&self) -> bool {
+    pub(crate) async fn read_barrier(&self) -> bool {
         self.barrier(ReadPolicy::Lease).await.is_ok()
     }
 
     /// Waits until this replica, leader or not, has applied all acknowledged writes. Returns false if that fails.
-    pub async fn catch_up(&self) -> bool {
+    pub(crate) async fn catch_up(&self) -> bool {
         /// Limits the wait for prepared transactions: a stuck one must not prevent the other keys from being saved.
         const PREPARED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
         if self.barrier(ReadPolicy::Follower).await.is_err() {
@@ -239,7 +239,7 @@ impl Shard {
     }
 
     /// Returns whether a batch is one write or transaction that spans engines, and so cannot be logged as is.
-    pub fn executes_alone(&self, batch: &CommandBatch) -> bool {
+    pub(crate) fn executes_alone(&self, batch: &CommandBatch) -> bool {
         self.keyspaces.are_several_engines() && batch.alone().is_some_and(|steps| self.spans(&steps))
     }
 
@@ -586,7 +586,7 @@ impl Shard {
     }
 
     /// Returns the digest of the keys in `slots` that are live at `now`, even in slots not owned. Reads all those keys.
-    pub fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
+    pub(crate) fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
         digest::digest_slots(&self.store.read(), slots, now)
     }
 

@@ -31,7 +31,7 @@ pub struct Read<'a> {
     pub args: &'a [&'a [u8]],
     pub begun: Tick,
     /// Whether the read is counted in command statistics. False for an internal read or a part of a split command.
-    pub is_counted: bool,
+    pub(crate) is_counted: bool,
 }
 
 /// Runs a read, and replies with an error instead if values from the disk would exhaust the memory.
@@ -55,7 +55,13 @@ fn read_watched(
 }
 
 impl Shard {
-    pub fn read_context<'a>(&self, store: &'a Store, shared: &'a Shared, db: Db, now: UnixMs) -> ReadContext<'a> {
+    pub(crate) fn read_context<'a>(
+        &self,
+        store: &'a Store,
+        shared: &'a Shared,
+        db: Db,
+        now: UnixMs,
+    ) -> ReadContext<'a> {
         ReadContext {
             store,
             db,
@@ -75,7 +81,7 @@ impl Shard {
     /// undoable script that accesses slots other than those of its keys gets no reply, and is
     /// [handed back](Mailbox::take_handed_back).
     #[inline]
-    pub fn serve_read(
+    pub(crate) fn serve_read(
         &self,
         read: &Read<'_>,
         context: &ReadContext<'_>,

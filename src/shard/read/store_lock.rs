@@ -59,7 +59,7 @@ impl Shard {
 
     /// Like [`Shard::read`], but records the time spent waiting for the lock.
     #[inline]
-    pub fn read_timed(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
+    pub(crate) fn read_timed(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
         if self.store.is_locked_exclusive() { self.read_contended(tally) } else { self.read() }
     }
 

@@ -26,7 +26,7 @@ struct LockedPart<'a> {
 }
 
 /// The read-locked stores of a read across shards, which together form a consistent snapshot.
-pub struct Together<'a> {
+pub(crate) struct Together<'a> {
     spec: &'static CommandSpec,
     db: Db,
     parts: SmallVec<[LockedPart<'a>; 8]>,
@@ -43,7 +43,7 @@ fn try_read(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
 impl<'a> Together<'a> {
     /// Read-locks the shards, which must be in ascending order. Returns `None` if some shard's keys cannot be read here
     /// at once, for example because a transaction has locked them or this process does not lead the shard.
-    pub fn lock(
+    pub(crate) fn lock(
         (spec, db): (&'static CommandSpec, Db),
         now: UnixMs,
         wanted: impl Iterator<Item = (Option<&'a Shard>, &'a [&'a [u8]])>,
@@ -71,7 +71,7 @@ impl<'a> Together<'a> {
     }
 
     /// Appends each shard's reply, and returns their end offsets. `None` if a read fails or the buffer's limit is hit.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         options: ExecuteOptions,
         out: &mut ReplyBuffer,

@@ -20,11 +20,11 @@ const FILE_NAME: &str = "last-departure";
 
 /// A point at which replaying the log would produce a different state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Departure {
+pub(crate) struct Departure {
     /// The last entry at which the state diverged from a replay of the log. Replay is safe from an image taken at or
     /// after it.
-    pub index: LogIndex,
-    pub reason: String,
+    pub(crate) index: LogIndex,
+    pub(crate) reason: String,
 }
 
 /// The file's contents: the index, a space and the reason.
@@ -59,7 +59,7 @@ impl LastDeparture {
 }
 
 impl Recovery {
-    pub fn last_departure(&self) -> Option<Departure> {
+    pub(crate) fn last_departure(&self) -> Option<Departure> {
         self.history.departure.last.lock().clone()
     }
 

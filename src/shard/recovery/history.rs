@@ -114,7 +114,7 @@ pub(in crate::shard) fn check_rows_as_leader(shard: &Shard) {
 
 impl Shard {
     /// Returns whether this replica has diverged and another node leads, so that it should be rebuilt from the leader.
-    pub fn wants_rebuild(&self) -> bool {
+    pub(crate) fn wants_rebuild(&self) -> bool {
         let other_leads = || self.leader().is_some_and(|leader| leader != self.node);
         self.recovery.history.is_foreign.load(Ordering::Acquire) && !self.is_leader() && other_leads()
     }

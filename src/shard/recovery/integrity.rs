@@ -64,7 +64,7 @@ impl Integrity {
 
 impl Shard {
     /// Returns a description of the damage and the next step, for an operator.
-    pub fn damage_problem(&self) -> Option<String> {
+    pub(crate) fn damage_problem(&self) -> Option<String> {
         let reason = self.recovery.damage()?;
         let next = if self.has_other_voters() {
             "it is out of service, and will be rebuilt as soon as an intact replica leads"
@@ -74,7 +74,7 @@ impl Shard {
         Some(format!("the replica of shard {} is damaged ({reason}); {next}", self.id.0))
     }
 
-    pub fn report_damage(&self, reason: &str) {
+    pub(crate) fn report_damage(&self, reason: &str) {
         if self.recovery.integrity.damage.set(reason.to_owned()).is_ok()
             && let Some(problem) = self.damage_problem()
         {
@@ -156,11 +156,11 @@ pub(crate) fn check_only_copy_is_lost(shard: &Shard) -> bool {
 }
 
 impl Recovery {
-    pub fn damage(&self) -> Option<&str> {
+    pub(crate) fn damage(&self) -> Option<&str> {
         self.integrity.damage.get().map(String::as_str)
     }
 
-    pub fn lacks_checksums(&self) -> bool {
+    pub(crate) fn lacks_checksums(&self) -> bool {
         self.integrity.lacks_checksums.load(Relaxed)
     }
 }

@@ -12,7 +12,7 @@ use history::History;
 use integrity::Integrity;
 use panics::Panics;
 
-pub struct Recovery {
+pub(crate) struct Recovery {
     shard: ShardId,
     history: History,
     integrity: Integrity,

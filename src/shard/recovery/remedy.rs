@@ -17,7 +17,7 @@ pub enum ShardError {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
+pub(crate) enum Remedy {
     /// The replica's files are corrupt, missing or inconsistent, so it must be rebuilt from another replica.
     Rebuild,
     /// Any other error, such as lack of memory, disk space or file descriptors, or data from a newer version.
@@ -25,7 +25,7 @@ pub enum Remedy {
 }
 
 impl ShardError {
-    pub fn remedy(&self) -> Remedy {
+    pub(crate) fn remedy(&self) -> Remedy {
         let is_damage = match self {
             ShardError::Storage(error) => error.is_damage(),
             ShardError::Group(GroupError::Machine { source, .. }) => is_damage_of_machine(source),
@@ -37,7 +37,7 @@ impl ShardError {
 
 impl Remedy {
     /// For a shard that has stopped on its own. Call only after it is closed: the cause is recorded after the stop.
-    pub fn of(shard: &Shard) -> Self {
+    pub(crate) fn of(shard: &Shard) -> Self {
         let is_damage = shard.group().machine_failure(is_damage_of_machine);
         // A panic inside raft leaves no error, and a rebuild may remove its cause.
         if is_damage.unwrap_or_else(|| !shard.lifecycle.is_stop_transient()) { Self::Rebuild } else { Self::TryAgain }

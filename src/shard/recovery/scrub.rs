@@ -32,7 +32,7 @@ const SETTING: &[u8] = b"scrub";
 const STEP_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum DigestState {
+pub(crate) enum DigestState {
     /// The replica has not started this digest, or a newer one has replaced it.
     #[default]
     Unknown,
@@ -59,7 +59,7 @@ fn cancelled() -> StorageError {
 
 impl Shard {
     /// On the leader, asks all replicas to digest a range of slots. Returns the digest's ID once the entry is applied.
-    pub async fn request_digest(&self, first: Slot, last: Slot) -> Option<u64> {
+    pub(crate) async fn request_digest(&self, first: Slot, last: Slot) -> Option<u64> {
         if !self.leads() || self.space.is_full() {
             return None;
         }
@@ -129,7 +129,7 @@ impl Shard {
     }
 
     /// Reads all rows in the engines' files at the scrub's rate, and reports damage.
-    pub async fn verify_engines(self: &Arc<Self>) {
+    pub(crate) async fn verify_engines(self: &Arc<Self>) {
         for kind in [EngineKind::Lsm, EngineKind::BTree] {
             let mut next = Some(Vec::new());
             while let Some(start) = next.filter(|_| self.recovery.damage().is_none()) {
@@ -163,7 +163,7 @@ impl Shard {
 }
 
 impl Recovery {
-    pub fn digest_state(&self, id: u64) -> DigestState {
+    pub(crate) fn digest_state(&self, id: u64) -> DigestState {
         let (latest, state) = *self.integrity.digests.0.lock();
         if latest == id { state } else { DigestState::Unknown }
     }
@@ -176,11 +176,11 @@ impl Recovery {
     }
 
     /// Returns true on the first call after the files were opened, so that the scrub verifies them.
-    pub fn take_unverified(&self) -> bool {
+    pub(crate) fn take_unverified(&self) -> bool {
         self.integrity.is_unverified.swap(false, Relaxed)
     }
 
-    pub fn dir(&self) -> &std::path::Path {
+    pub(crate) fn dir(&self) -> &std::path::Path {
         &self.integrity.dir
     }
 }

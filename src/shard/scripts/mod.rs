@@ -12,7 +12,7 @@ use crate::level::Level;
 use script_texts::ScriptTexts;
 use slow_scripts::SlowScripts;
 
-pub struct Scripts {
+pub(crate) struct Scripts {
     /// Script sources received from other nodes.
     received_texts: Mutex<ScriptTexts>,
     slow: SlowScripts,
@@ -24,7 +24,7 @@ impl Scripts {
     }
 
     /// Caches the script sources of a forwarded batch, so that the sender need not send them again.
-    pub fn keep_sources(&self, batch: &CommandBatch) {
+    pub(crate) fn keep_sources(&self, batch: &CommandBatch) {
         self.received_texts.lock().add(&batch.sources.values().cloned().collect::<Vec<_>>(), Level::newest());
     }
 }

@@ -48,7 +48,7 @@ const ITEM_ARGS: usize = 3;
 const SIZE_SAMPLES: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CopyEnded {
+pub(crate) enum CopyEnded {
     /// The captured writes have exceeded their size limit.
     #[error("the slots are written faster than they are copied")]
     TooSlow,

@@ -22,7 +22,7 @@ use crate::types::{SlotSet, UnixMs};
 const READ_AHEAD: Duration = Duration::from_millis(20);
 
 /// A copy in progress. A shard has at most one, which captures writes until it is dropped.
-pub struct SlotCopy {
+pub(crate) struct SlotCopy {
     shard: Arc<Shard>,
     /// `None` once it has been read completely.
     pub(super) image: Option<SlotImage>,
@@ -36,7 +36,7 @@ impl Shard {
     /// Returns whether a batch should run as a transaction instead, because a write combines keys inside and outside
     /// the slots being copied. Executed here, it might force the copy to send the values whole.
     #[inline]
-    pub fn turns_away(&self, batch: &CommandBatch) -> bool {
+    pub(crate) fn turns_away(&self, batch: &CommandBatch) -> bool {
         self.slots.is_copying() && self.straddles_copy(batch)
     }
 
@@ -62,7 +62,7 @@ impl Shard {
 impl SlotCopy {
     /// Starts a copy of `slots`, blocking until the store is free. Returns `None` if the shard does not own them, is
     /// out of service or has another copy.
-    pub fn begin(shard: &Arc<Shard>, slots: &SlotSet) -> StorageResult<Option<Self>> {
+    pub(crate) fn begin(shard: &Arc<Shard>, slots: &SlotSet) -> StorageResult<Option<Self>> {
         let mut store = shard.store.write();
         let mut capture = shard.slots.capture.lock();
         if capture.is_some() || !slots.is_subset(store.owned()) || shard.lifecycle.is_out_of_service() {
@@ -81,7 +81,7 @@ impl SlotCopy {
     }
 
     /// Returns the next part of the image, then of the access clocks, or `None` after the last. May block on the disk.
-    pub fn next_of_image(&mut self) -> StorageResult<Option<Vec<u8>>> {
+    pub(crate) fn next_of_image(&mut self) -> StorageResult<Option<Vec<u8>>> {
         self.read_ahead()?;
         let spooled = self.spool.as_mut().map_or(Ok(None), Spool::pop)?;
         let chunk = match spooled {
@@ -130,13 +130,13 @@ impl SlotCopy {
         Ok(chunk)
     }
 
-    pub fn check(&self) -> Result<(), CopyEnded> {
+    pub(crate) fn check(&self) -> Result<(), CopyEnded> {
         self.with_capture(|capture| capture.check())
     }
 
     /// Returns the next part of captured writes, if any, and the number of bytes left. The part is closed once it has
     /// `args_max` arguments or `MIGRATION_PART_BYTES`. It must be sent after the whole image.
-    pub fn next_of_captured(&self, args_max: usize) -> Result<(Option<Vec<u8>>, usize), CopyEnded> {
+    pub(crate) fn next_of_captured(&self, args_max: usize) -> Result<(Option<Vec<u8>>, usize), CopyEnded> {
         let (mut fragments, left_bytes) = self.with_capture(|capture| capture.take(args_max))?;
         let part = (!fragments.is_empty()).then(|| {
             fragments.insert(0, vec![CAPTURED]);
@@ -146,7 +146,7 @@ impl SlotCopy {
     }
 
     /// Returns all captured writes, in full-size parts.
-    pub fn take_captured(&self) -> Result<Vec<Vec<u8>>, CopyEnded> {
+    pub(crate) fn take_captured(&self) -> Result<Vec<Vec<u8>>, CopyEnded> {
         let mut parts = Vec::new();
         loop {
             let (part, left_bytes) = self.next_of_captured(MIGRATION_PART_ARGS)?;
@@ -158,7 +158,7 @@ impl SlotCopy {
     }
 
     /// Returns the time at which this replica gave the slots away. Nothing is captured after that.
-    pub fn given_at(&self) -> Option<UnixMs> {
+    pub(crate) fn given_at(&self) -> Option<UnixMs> {
         self.with_capture(|capture| capture.given_at())
     }
 

@@ -24,27 +24,27 @@ use crate::types::{ShardId, Slot, SlotSet};
 
 /// Identifies a migration by the term and index of its `Expect` in the target's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct MigrationId(pub u64, pub u64);
+pub(crate) struct MigrationId(pub u64, pub u64);
 
 /// A shard's claim to a slot. The greater of two claims is the newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct Claim {
+pub(crate) struct Claim {
     /// Starts at 0, and increases each time the slot is handed over or taken back.
-    pub generation: u64,
-    pub owner: ShardId,
+    pub(crate) generation: u64,
+    pub(crate) owner: ShardId,
 }
 
 /// The description of a migration that source and target share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Migration {
-    pub id: MigrationId,
-    pub slots: SlotSet,
+pub(crate) struct Migration {
+    pub(crate) id: MigrationId,
+    pub(crate) slots: SlotSet,
     /// The slots' generation once they are taken.
-    pub generation: u64,
+    pub(crate) generation: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum Step {
+pub(crate) enum Step {
     /// The target aborts any incoming migration from the same source, and then starts this one if the slots are free.
     Expect {
         source: ShardId,
@@ -95,7 +95,7 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum Answer {
+pub(crate) enum Answer {
     Done,
     Refused,
     /// The incoming migration has started, with this ID.
@@ -108,7 +108,7 @@ pub enum Answer {
 
 /// The slots of one shard. Each slot is owned, given, arriving, leftover (its keys await deletion) or free.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Holdings {
+pub(crate) struct Holdings {
     shard: ShardId,
     owned: SlotSet,
     /// Keyed by target.
@@ -125,71 +125,66 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    pub fn new(shard: ShardId, owned: SlotSet) -> Self {
+    pub(crate) fn new(shard: ShardId, owned: SlotSet) -> Self {
         let (given, arriving, taken, claims) = Default::default();
         Self { shard, owned, given, arriving, leftover: SlotSet::new(), taken, claims, is_retired: false }
     }
 
     /// Returns the slots for which the shard executes commands.
-    pub fn owned(&self) -> &SlotSet {
+    pub(crate) fn owned(&self) -> &SlotSet {
         &self.owned
     }
 
     /// Returns the migrations that are given but not closed, by target.
-    pub fn given(&self) -> &BTreeMap<ShardId, Migration> {
+    pub(crate) fn given(&self) -> &BTreeMap<ShardId, Migration> {
         &self.given
     }
 
     /// Returns each incoming migration with its source and the number of parts received.
-    pub fn arrivals(&self) -> impl Iterator<Item = (ShardId, &Migration, u64)> {
+    pub(crate) fn arrivals(&self) -> impl Iterator<Item = (ShardId, &Migration, u64)> {
         self.arriving.iter().map(|(source, (migration, parts))| (*source, migration, *parts))
     }
 
-    pub fn leftover(&self) -> &SlotSet {
+    pub(crate) fn leftover(&self) -> &SlotSet {
         &self.leftover
     }
 
     /// Returns the slots that are not owned but may still have keys.
-    pub fn hidden(&self) -> SlotSet {
+    pub(crate) fn hidden(&self) -> SlotSet {
         let mut hidden = self.leftover.clone();
         let open = self.given.values().chain(self.arriving.values().map(|(migration, _)| migration));
         open.for_each(|migration| hidden.insert_all(&migration.slots));
         hidden
     }
 
-    pub fn is_arriving(&self, slot: Slot) -> bool {
+    pub(crate) fn is_arriving(&self, slot: Slot) -> bool {
         self.arrivals().any(|(_, migration, _)| migration.slots.contains(slot))
     }
 
-    /// Returns whether no slot is given, arriving or leftover.
-    pub fn is_quiet(&self) -> bool {
-        self.given.is_empty() && self.arriving.is_empty() && self.leftover.is_empty()
-    }
-
     /// Returns whether the shard will never own a slot again.
-    pub fn is_retired(&self) -> bool {
+    pub(crate) fn is_retired(&self) -> bool {
         self.is_retired
     }
 
     /// Returns the newest claim to a slot that this shard knows.
-    pub fn claim(&self, slot: Slot) -> Option<Claim> {
+    pub(crate) fn claim(&self, slot: Slot) -> Option<Claim> {
         let is_first = || self.owned.contains(slot) || self.given.values().any(|given| given.slots.contains(slot));
         self.claims.get(&slot.0).copied().or_else(|| is_first().then_some(Claim { generation: 0, owner: self.shard }))
     }
 
     /// Returns the shard to which a slot last went, if this shard does not own it. It may have been passed on since.
-    pub fn sent_to(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn sent_to(&self, slot: Slot) -> Option<ShardId> {
         let given = self.given.iter().find(|(_, migration)| migration.slots.contains(slot)).map(|(target, _)| *target);
         given.or_else(|| Some(self.claims.get(&slot.0)?.owner).filter(|owner| *owner != self.shard))
     }
 
     /// Returns the lowest generation that `slots` may have after their next hand-over.
-    pub fn next_generation(&self, slots: &SlotSet) -> u64 {
+    pub(crate) fn next_generation(&self, slots: &SlotSet) -> u64 {
         slots.iter().filter_map(|slot| self.claims.get(&slot.0)).map(|claim| claim.generation).max().unwrap_or(0) + 1
     }
 
     /// Applies a step. `place` is its position in the log, which is unique to it.
-    pub fn apply(&mut self, step: &Step, place: MigrationId) -> Answer {
+    pub(crate) fn apply(&mut self, step: &Step, place: MigrationId) -> Answer {
         let done_if = |holds| if holds { Answer::Done } else { Answer::Refused };
         match *step {
             Step::Expect { source, ref slots, generation } => {
@@ -226,14 +221,14 @@ impl Holdings {
     }
 
     /// Aborts all incoming migrations, which a target may do at any time.
-    pub fn decline_all(&mut self) {
+    pub(crate) fn decline_all(&mut self) {
         while let Some(&source) = self.arriving.keys().next() {
             self.decline(source);
         }
     }
 
     /// Returns whether [`Step::Learn`] with `claim` would change anything for a slot.
-    pub fn is_news(&self, slot: Slot, claim: Claim) -> bool {
+    pub(crate) fn is_news(&self, slot: Slot, claim: Claim) -> bool {
         let is_free = || {
             let is_given = self.given.values().any(|migration| migration.slots.contains(slot));
             !self.is_retired && !is_given && !self.is_arriving(slot) && !self.leftover.contains(slot)

@@ -20,12 +20,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-pub use capture::CopyEnded;
+pub(crate) use capture::CopyEnded;
 pub(super) use capture::{Capture, Write};
-pub use copy::SlotCopy;
+pub(crate) use copy::SlotCopy;
 pub(super) use failed_parts::FailedParts;
-pub use holdings::{Answer, Claim, Holdings, Migration, MigrationId, Step};
-pub use steps::is_of_image;
+pub(crate) use holdings::{Answer, Claim, Holdings, Migration, MigrationId, Step};
+pub(crate) use steps::is_of_image;
 
 use super::events::Events;
 use super::events::key_events::KeyEvent;
@@ -113,7 +113,7 @@ impl Slots {
     }
 
     /// Records that an incoming migration's source is about to hand over. Returns `Refused` for an unknown migration.
-    pub fn announce(&self, id: MigrationId) -> Answer {
+    pub(crate) fn announce(&self, id: MigrationId) -> Answer {
         let holdings = self.holdings.read();
         if !holdings.arrivals().any(|(_, migration, _)| migration.id == id) {
             return Answer::Refused;
@@ -122,7 +122,7 @@ impl Slots {
         Answer::Done
     }
 
-    pub fn has_first_holdings(&self) -> bool {
+    pub(crate) fn has_first_holdings(&self) -> bool {
         *self.holdings.read() == *self.first.read()
     }
 
@@ -142,38 +142,38 @@ impl Slots {
         self.propagate_holdings(store);
     }
 
-    pub fn holdings(&self) -> Holdings {
+    pub(crate) fn holdings(&self) -> Holdings {
         self.holdings.read().clone()
     }
 
     /// Returns the owned slots in this replica's applied state.
-    pub fn owned(&self) -> SlotSet {
+    pub(crate) fn owned(&self) -> SlotSet {
         self.holdings.read().owned().clone()
     }
 
-    pub fn has_leftover_slots(&self) -> bool {
+    pub(crate) fn has_leftover_slots(&self) -> bool {
         !self.holdings.read().leftover().is_empty()
     }
 
     /// Returns whether the shard owns a slot in this replica's applied state.
-    pub fn owns(&self, slot: Slot) -> bool {
+    pub(crate) fn owns(&self, slot: Slot) -> bool {
         self.holdings.read().owned().contains(slot)
     }
 
     /// See [`Holdings::sent_to`].
-    pub fn sent_to(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn sent_to(&self, slot: Slot) -> Option<ShardId> {
         self.holdings.read().sent_to(slot)
     }
 
     /// Returns whether a slot is arriving, and its source has announced the hand-over to this replica.
-    pub fn is_about_to_take(&self, slot: Slot) -> bool {
+    pub(crate) fn is_about_to_take(&self, slot: Slot) -> bool {
         let holdings = self.holdings.read();
         let mut arrivals = holdings.arrivals().map(|(_, migration, _)| migration);
         arrivals.any(|migration| migration.slots.contains(slot) && self.announced.lock().contains(&migration.id))
     }
 
     /// Returns a receiver that is notified of every later change to the holdings, except for received parts.
-    pub fn holdings_changed(&self) -> watch::Receiver<()> {
+    pub(crate) fn holdings_changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
@@ -188,7 +188,7 @@ impl Slots {
     }
 
     /// Returns whether this replica is copying slots. A new leader would have to restart the copy.
-    pub fn is_copying(&self) -> bool {
+    pub(crate) fn is_copying(&self) -> bool {
         self.is_copying.load(Relaxed)
     }
 

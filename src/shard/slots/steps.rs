@@ -35,13 +35,13 @@ pub(super) const CAPTURED: u8 = 1;
 /// Access clocks of the image's keys; since level 5.
 pub(super) const CLOCKS: u8 = 2;
 
-pub fn is_of_image(data: &[u8]) -> bool {
+pub(crate) fn is_of_image(data: &[u8]) -> bool {
     data.first() == Some(&IMAGE)
 }
 
 impl Shard {
     /// Proposes a step as the leader of `term`, behind the queued entries. `None` means that its outcome is unknown.
-    pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
+    pub(crate) async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step {
             let slots = LockName::of_slots(migration.slots.iter());
@@ -69,7 +69,7 @@ impl Shard {
     }
 
     /// Retires the shard, if this replica leads and the shard has no slots. Returns whether it is retired.
-    pub async fn retire(&self) -> bool {
+    pub(crate) async fn retire(&self) -> bool {
         let term = self.leadership().borrow().term;
         self.take_step(term, &Step::Retire, &[]).await == Some(Answer::Done)
     }

@@ -10,17 +10,17 @@ use crate::shard::Shard;
 use crate::shard::offline::Origin;
 
 /// A frozen state. Replaying the later entries on it reproduces the shard's later states.
-pub struct Frozen {
+pub(crate) struct Frozen {
     /// The last entry that the state includes.
-    pub last: LogId,
+    pub(crate) last: LogId,
     /// The other parameters that a replay needs.
-    pub origin: Origin,
+    pub(crate) origin: Origin,
     job: Box<Job>,
 }
 
 impl Frozen {
     /// Freezes the state of this replica, which must be the leader. Fails if it is out of service.
-    pub async fn of(shard: &Arc<Shard>) -> io::Result<Self> {
+    pub(crate) async fn of(shard: &Arc<Shard>) -> io::Result<Self> {
         let departed = shard.recovery.last_departure().map_or(0, |departure| departure.index.0);
         let missing = departed.saturating_sub(shard.applied_index().0);
         if missing > 0 {
@@ -37,7 +37,7 @@ impl Frozen {
 
     /// Writes a snapshot body that includes all rows. Blocks on I/O. Until it returns, the old versions of data that
     /// is changed meanwhile are retained: in memory by the hash engine, and in their files by the row engines.
-    pub fn write(self, out: &mut dyn io::Write) -> io::Result<()> {
+    pub(crate) fn write(self, out: &mut dyn io::Write) -> io::Result<()> {
         self.job.write(out)
     }
 

@@ -13,14 +13,15 @@ use crate::shard::events::feed::Feed;
 use crate::storage::hash::{HashEngine, HashSnapshot, SlotCursor};
 use crate::storage::rows::RowEngine;
 use crate::storage::stored::Stored;
-use crate::storage::{Address, EncodingSettings, Engine, Object, ScanCursor, StorageResult};
+use crate::storage::{Address, EncodingSettings, Engine, ScanCursor, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
 /// The number of keys scanned before their values are read.
 const STEP_KEYS: usize = 256;
 
 /// Called with the database, the key, its expiry and its value.
-pub type VisitValue<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, &Object) -> io::Result<()> + 'v;
+#[cfg(test)]
+pub(crate) type VisitValue<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, &crate::storage::Object) -> io::Result<()> + 'v;
 
 /// Like `VisitValue`, but the value may still be in its engine.
 type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Stored<'_>) -> io::Result<()> + 'v;
@@ -28,7 +29,7 @@ type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Stored<'_>) -> io::R
 type VisitKey<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> io::Result<()> + 'v;
 
 /// A point-in-time image of the values in the slots that a shard owns.
-pub struct ShardImage {
+pub(crate) struct ShardImage {
     shard: Arc<Shard>,
     hash: HashSnapshot,
     rows: Vec<RowEngine>,
@@ -40,7 +41,7 @@ pub struct ShardImage {
 
 impl ShardImage {
     /// Takes an image of the current values. `feed` receives all later changes. Fails if the shard has stopped.
-    pub fn of(shard: &Arc<Shard>, feed: Option<&Arc<Feed>>) -> StorageResult<Self> {
+    pub(crate) fn of(shard: &Arc<Shard>, feed: Option<&Arc<Feed>>) -> StorageResult<Self> {
         let databases = shard.shared().databases;
         let mut store = shard.store.write();
         if let Some(feed) = feed {
@@ -61,12 +62,12 @@ impl ShardImage {
         })
     }
 
-    pub fn encoding(&self) -> &EncodingSettings {
+    pub(crate) fn encoding(&self) -> &EncodingSettings {
         &self.encoding
     }
 
     /// Excludes the slots that other images have already `covered`, and adds this image's slots to that set.
-    pub fn cover(&mut self, covered: &mut SlotSet) {
+    pub(crate) fn cover(&mut self, covered: &mut SlotSet) {
         self.slots.remove_all(covered);
         covered.insert_all(&self.slots);
     }
@@ -76,8 +77,9 @@ impl ShardImage {
         self.now = self.now.max(now);
     }
 
-    /// Visits every value once. This is slow, and must not run on a thread that serves requests.
-    pub fn for_each(self, visit: &mut VisitValue<'_>) -> io::Result<()> {
+    /// Like `for_each_stored`, with a copy of each value.
+    #[cfg(test)]
+    pub(crate) fn for_each(self, visit: &mut VisitValue<'_>) -> io::Result<()> {
         let now = self.now;
         self.for_each_key(&mut |engine, at| {
             let found = engine.object(at, now).map_err(io::Error::other)?;
@@ -85,7 +87,7 @@ impl ShardImage {
         })
     }
 
-    /// Like `for_each`, but without copying large collections.
+    /// Visits every value once. This is slow, and must not run on a thread that serves requests.
     pub(crate) fn for_each_stored(self, visit: &mut VisitStored<'_>) -> io::Result<()> {
         let now = self.now;
         self.for_each_key(&mut |engine, at| {

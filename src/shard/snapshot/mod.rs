@@ -59,16 +59,16 @@ impl SnapshotSchedule {
         self.last_index.store(index, Ordering::Relaxed);
     }
 
-    pub fn set_memory_log_max_bytes(&self, max_bytes: u64) {
+    pub(crate) fn set_memory_log_max_bytes(&self, max_bytes: u64) {
         self.memory_log_max_bytes.store(max_bytes, Ordering::Relaxed);
     }
 
-    pub fn set_limits(&self, log_bytes: u64, log_entries: u64) {
+    pub(crate) fn set_limits(&self, log_bytes: u64, log_entries: u64) {
         self.bytes_limit.store(log_bytes, Ordering::Relaxed);
         self.entries_limit.store(log_entries, Ordering::Relaxed);
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.running.load(Ordering::Relaxed)
     }
 }

@@ -31,27 +31,27 @@ const STORE_TIMEOUT: Duration = Duration::from_millis(100);
 pub type Write<'w> = (&'w CommandSpec, Db, &'w [&'w [u8]]);
 
 #[derive(Clone, Copy)]
-pub struct Admission<'a> {
+pub(crate) struct Admission<'a> {
     /// The node's memory limits; `None` for writes that are exempt from `maxmemory`.
-    pub budget: Option<&'a Budget>,
+    pub(crate) budget: Option<&'a Budget>,
     /// The node's replica of the shard that stores the write, if it has one.
-    pub shard: Option<&'a Shard>,
+    pub(crate) shard: Option<&'a Shard>,
 }
 
 impl<'a> Admission<'a> {
     /// Returns a check that applies all limits of a replica.
-    pub fn of(shard: &'a Shard) -> Self {
+    pub(crate) fn of(shard: &'a Shard) -> Self {
         Self { budget: Some(&shard.counters.budget), shard: Some(shard) }
     }
 
     /// Returns the error for a write that does not fit, or `None` if it is admitted.
     #[inline]
-    pub fn refusal(self, write: Write<'_>) -> Option<&'static str> {
+    pub(crate) fn refusal(self, write: Write<'_>) -> Option<&'static str> {
         if self.is_limited() { self.judge(write) } else { None }
     }
 
     /// Returns the error for the first write of a batch that does not fit, if any.
-    pub fn refusal_of_batch(self, batch: &CommandBatch) -> Option<&'static str> {
+    pub(crate) fn refusal_of_batch(self, batch: &CommandBatch) -> Option<&'static str> {
         let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
         while self.is_limited() {
             if let Record::Command { db } = records.next(&mut args).ok()??

@@ -11,7 +11,7 @@ const VISITS_PER_CHECK: usize = 512;
 
 /// Continues a compaction for about `time`, on a thread that may block. Returns how long other users of the store were
 /// blocked, or `None` once the compaction has ended or the shard has stopped.
-pub fn compact_memory(shard: &Shard, compaction: &mut Compaction, time: Duration) -> Option<Duration> {
+pub(crate) fn compact_memory(shard: &Shard, compaction: &mut Compaction, time: Duration) -> Option<Duration> {
     if shard.lifecycle.is_stopped() {
         return None;
     }

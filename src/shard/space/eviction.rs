@@ -31,32 +31,32 @@ use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
 #[derive(Clone, Copy, Debug, crate::codec::Encode, crate::codec::Decode)]
-pub struct Inquiry {
+pub(crate) struct Inquiry {
     /// The full keyspace's index, or the keyspace count if the node is full; see [`budget`](crate::stats::budget).
-    pub scope: usize,
+    pub(crate) scope: usize,
     /// Only keyspaces whose policies use this order are sampled.
-    pub order: Order,
+    pub(crate) order: Order,
     /// One in `stride` keys is sampled.
-    pub stride: u64,
-    pub keys_max: usize,
+    pub(crate) stride: u64,
+    pub(crate) keys_max: usize,
 }
 
 #[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     db: u16,
     key: Vec<u8>,
     /// The memory that evicting the key frees.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Keys with a higher rank are evicted first.
-    pub rank: u64,
+    pub(crate) rank: u64,
 }
 
 #[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
-pub struct Offer {
+pub(crate) struct Offer {
     /// The shard's memory usage in the scope.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The highest-ranked keys of the sample.
-    pub candidates: Vec<Candidate>,
+    pub(crate) candidates: Vec<Candidate>,
 }
 
 /// The usage that a replica has reported to the node's memory budget. It is subtracted again on drop.
@@ -103,7 +103,7 @@ impl Drop for Reported {
 
 impl Shard {
     /// Reports this replica's usage to the budget, unless the store is write-locked.
-    pub fn report_memory(&self) {
+    pub(crate) fn report_memory(&self) {
         if let Some(store) = self.store.try_read() {
             self.space.report(&store);
         }
@@ -117,7 +117,7 @@ impl Shard {
     ///
     /// `configured` is the node's keyspace configuration. A key that it assigns to a disk engine is spared while it
     /// waits to be moved.
-    pub async fn offer(&self, inquiry: Inquiry, configured: &KeyspaceRules) -> Option<Offer> {
+    pub(crate) async fn offer(&self, inquiry: Inquiry, configured: &KeyspaceRules) -> Option<Offer> {
         let Inquiry { scope, order, stride, keys_max } = inquiry;
         if !self.may_evict() {
             return None;
@@ -159,7 +159,7 @@ impl Shard {
     }
 
     /// Logs the eviction of previously offered keys. Returns whether the entry was applied.
-    pub async fn evict(&self, victims: &[Candidate]) -> bool {
+    pub(crate) async fn evict(&self, victims: &[Candidate]) -> bool {
         let budget = &self.counters.budget;
         let policies = budget.policies();
         let encode = |encoder: &mut log_entry::Encoder<'_>| {
@@ -192,14 +192,14 @@ impl Space {
     }
 
     /// Returns this replica's last reported usage in a scope.
-    pub fn reported_bytes(&self, scope: usize) -> u64 {
+    pub(crate) fn reported_bytes(&self, scope: usize) -> u64 {
         let (usage, _) = &*self.reported.usage.lock();
         if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
     }
 
     /// Returns whether a batch must wait for [`Budget::room`](crate::stats::budget::Budget::room).
     #[inline]
-    pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
+    pub(crate) fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
         let budget = &self.reported.counters.budget;
         budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
     }

@@ -54,13 +54,13 @@ impl Shard {
     }
 
     /// Returns the size of the replica's data, in memory or in files. Blocks while the store is write-locked.
-    pub fn data_bytes(&self) -> u64 {
+    pub(crate) fn data_bytes(&self) -> u64 {
         self.store.read().data_bytes()
     }
 
     /// Rewrites a row engine's files if that frees enough space, and the copy is small and fits into `room_bytes`.
     /// Blocks on I/O.
-    pub fn shrink_files(&self, room_bytes: u64) {
+    pub(crate) fn shrink_files(&self, room_bytes: u64) {
         self.shrink_engines(|store| store.shrink_files(room_bytes));
     }
 
@@ -105,7 +105,7 @@ impl Shard {
     }
 
     /// Releases the disk space of flushed databases and large deletions, if the amount is significant. Blocks on I/O.
-    pub fn release_dead_space(&self) {
+    pub(crate) fn release_dead_space(&self) {
         let Some(estimation) = self.store.try_read().map(|store| store.estimation_job()) else { return };
         if let Some(Err(error)) = estimation.map(|job| job()) {
             tracing::warn!(shard = self.id.0, %error, "cannot measure the space of deleted values");
@@ -180,7 +180,7 @@ impl Space {
     }
 
     /// Returns whether the reserve has ample space to log locks on all slots.
-    pub fn takes_locks(&self) -> bool {
+    pub(crate) fn takes_locks(&self) -> bool {
         self.takes_deletions() && self.log.fits_reserve(1 << 20)
     }
 
@@ -191,7 +191,7 @@ impl Space {
 
     /// Sets whether no majority of the voters has disk space. Ordinary writes are then rejected, because they would use
     /// up the reserve of a replica that is needed to commit deletions.
-    pub fn set_majority_is_full(&self, is_full: bool) {
+    pub(crate) fn set_majority_is_full(&self, is_full: bool) {
         self.majority_is_full.store(is_full, Relaxed);
     }
 

@@ -79,12 +79,12 @@ impl Space {
 
     /// Returns whether ordinary writes are rejected because this node's disk is full or its log is stalled.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.log.is_disk_full() || self.is_engine_full()
     }
 
     /// Returns the error for a write that cannot be logged.
-    pub fn refusal(&self) -> &'static str {
+    pub(crate) fn refusal(&self) -> &'static str {
         match self.log.is_stalled() {
             Some(StallReason::TooManyFiles) => {
                 "MISCONF the server has too many open files; the write was not executed; raise 'ulimit -n' or lower maxclients"

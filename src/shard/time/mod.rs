@@ -50,7 +50,7 @@ impl Time {
     }
 
     #[inline]
-    pub fn of_entry(&self, now: UnixMs) -> UnixMs {
+    pub(crate) fn of_entry(&self, now: UnixMs) -> UnixMs {
         let applied = self.applied();
         let now = if clock::is_known() { now } else { self.since(applied, now) };
         now.min(self.counters.import.latest()).max(applied)

@@ -115,7 +115,7 @@ pub(in crate::shard) struct Changes {
 }
 
 /// Returns whether a command may read one engine and change another. `databases` is the number of databases.
-pub fn spans_engines(lists: &KeyspaceLists, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+pub(crate) fn spans_engines(lists: &KeyspaceLists, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
     let engines = Engines { for_key: &|db, key| lists.engines_for(db, key), of_db: &|db| lists.engines_of(db) };
     may_span_engines(spec) && engines.are_spanned(databases, spec, db, args)
 }

@@ -46,13 +46,13 @@ impl Shard {
         let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room()).await;
     }
 
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.queue.waiting_bytes()
     }
 
     /// On the leader, waits with a timeout until the entries that are queued or in flight are applied. Work that is
     /// still to be decided (`deciding.rs`) may be applied later.
-    pub async fn apply_all(&self) {
+    pub(crate) async fn apply_all(&self) {
         if self.is_leader() {
             self.queue.await_log_barrier().await;
         }

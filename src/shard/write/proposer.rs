@@ -312,4 +312,5 @@ pub(in crate::shard) fn refuse_all(shard: &Shard) {
     }
 }
 
-pub const DISK_FULL: &str = "MISCONF the disk is full; the write was not executed; writes resume once space is freed";
+pub(crate) const DISK_FULL: &str =
+    "MISCONF the disk is full; the write was not executed; writes resume once space is freed";

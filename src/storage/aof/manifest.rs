@@ -9,7 +9,7 @@
 use crate::disk::text::without_byte_order_mark;
 use crate::types::number::parse_i64;
 
-pub const MAX_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {

@@ -19,23 +19,23 @@ pub use commands::{AofError, Command, CommandReader};
 use crate::disk::text::without_byte_order_mark;
 
 /// Returns whether an auxiliary field marks an RDB file as the base of a multi-part AOF (Redis 7 and later).
-pub fn marks_base(name: &[u8], value: &[u8]) -> bool {
+pub(crate) fn marks_base(name: &[u8], value: &[u8]) -> bool {
     name == b"aof-base" && value != b"0"
 }
 
 /// Returns whether an auxiliary field marks an RDB file as an AOF base, or a single-file AOF's preamble (Redis 4 to 6).
-pub fn marks_start(name: &[u8], value: &[u8]) -> bool {
+pub(crate) fn marks_start(name: &[u8], value: &[u8]) -> bool {
     marks_base(name, value) || (name == b"aof-preamble" && value != b"0")
 }
 
 /// Returns whether a file is named like a part of a multi-part AOF. The name matters because a Redis replica may adopt
 /// its master's RDB file as the base, and that file lacks the `aof-base` field.
-pub fn has_part_name(path: &Path) -> bool {
+pub(crate) fn has_part_name(path: &Path) -> bool {
     let name = path.as_os_str().as_encoded_bytes();
     [b".base.rdb", b".base.aof", b".incr.aof"].iter().any(|suffix| name.ends_with(*suffix))
 }
 
 /// Returns whether the bytes start with a command or an annotation.
-pub fn has_text_start(bytes: &[u8]) -> bool {
+pub(crate) fn has_text_start(bytes: &[u8]) -> bool {
     matches!(without_byte_order_mark(bytes), [b'*', b'1'..=b'9', ..] | [b'#', ..])
 }

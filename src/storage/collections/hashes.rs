@@ -31,14 +31,14 @@ impl<'a> HashRead<'a> {
     }
 
     /// Returns whether all fields have expired, without iterating over them.
-    pub fn is_expired(&self) -> StorageResult<bool> {
+    pub(crate) fn is_expired(&self) -> StorageResult<bool> {
         match self {
             Self::Native(hash) => Ok(hash.is_expired()),
             Self::Rows(hash) => hash.is_expired(),
         }
     }
 
-    pub fn live_len(&self) -> StorageResult<u64> {
+    pub(crate) fn live_len(&self) -> StorageResult<u64> {
         match self {
             Self::Native(hash) => Ok(hash.live_len()),
             Self::Rows(hash) => hash.live_len(),
@@ -53,14 +53,14 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    pub fn has_expiries(&self) -> bool {
+    pub(crate) fn has_expiries(&self) -> bool {
         match self {
             Self::Native(hash) => hash.has_expiries(),
             Self::Rows(hash) => hash.has_expiries(),
         }
     }
 
-    pub fn has_due_fields(&self) -> bool {
+    pub(crate) fn has_due_fields(&self) -> bool {
         match self {
             Self::Native(hash) => hash.has_due_fields(),
             Self::Rows(hash) => hash.has_due_fields(),

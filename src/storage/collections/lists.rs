@@ -15,19 +15,15 @@ pub enum ListRead<'a> {
 }
 
 impl<'a> ListRead<'a> {
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self {
             Self::Native(list) => list.len(),
             Self::Rows(list) => list.len(),
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Returns `None` if `index` is out of range.
-    pub fn get(&self, index: u64) -> StorageResult<Option<Cow<'a, [u8]>>> {
+    pub(crate) fn get(&self, index: u64) -> StorageResult<Option<Cow<'a, [u8]>>> {
         match self {
             Self::Native(list) => Ok(list.get(index).map(Cow::Borrowed)),
             Self::Rows(list) => Ok(list.get(index)?.map(Cow::Owned)),
@@ -35,7 +31,7 @@ impl<'a> ListRead<'a> {
     }
 
     /// Visits the elements from index `from` on, towards the head if `reverse`, until `visit` returns false.
-    pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
+    pub(crate) fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
         match self {
             Self::Native(list) => {
                 list.walk(from, reverse, visit);

@@ -10,7 +10,8 @@ mod sets;
 mod zsets;
 
 pub use hashes::HashRead;
-pub use lists::{ListEngine, ListRead};
+pub(crate) use lists::{ListEngine, ListRead};
 pub(super) use sets::pop_random_by_name;
-pub use sets::{SetEngine, SetRead};
-pub use zsets::{ZsetEngine, ZsetRead};
+pub(crate) use sets::{SetEngine, SetRead};
+pub(crate) use zsets::ZsetEngine;
+pub use zsets::ZsetRead;

@@ -65,7 +65,7 @@ pub(in crate::storage) fn pop_random_by_name(
 
 impl SetRead<'_> {
     /// Orders the members of a set that will replace this one, so that a running scan still visits the common members.
-    pub fn arrange(&self, members: &mut [Vec<u8>]) {
+    pub(crate) fn arrange(&self, members: &mut [Vec<u8>]) {
         if let Self::Native(set) = self {
             members.sort_by_cached_key(|member| set.place(member).unwrap_or(usize::MAX));
         }
@@ -78,18 +78,14 @@ pub enum SetRead<'a> {
 }
 
 impl SetRead<'_> {
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self {
             Self::Native(set) => set.len(),
             Self::Rows(set) => set.len(),
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn contains(&self, member: &[u8]) -> StorageResult<bool> {
+    pub(crate) fn contains(&self, member: &[u8]) -> StorageResult<bool> {
         match self {
             Self::Native(set) => Ok(set.contains(member)),
             Self::Rows(set) => set.contains(member),
@@ -97,7 +93,7 @@ impl SetRead<'_> {
     }
 
     /// Visits the members, in an order that is the same on all replicas.
-    pub fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
+    pub(crate) fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         match self {
             Self::Native(set) => {
                 set.for_each(visit);
@@ -109,7 +105,12 @@ impl SetRead<'_> {
 
     /// Runs one step of `SSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A set that is not a
     /// `hashtable` is returned in a single step.
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
+    pub(crate) fn scan(
+        &self,
+        cursor: ScanCursor,
+        count: usize,
+        visit: &mut VisitMember<'_>,
+    ) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(set) => Ok(set.scan(cursor, count, visit)),
             Self::Rows(set) => set.scan(cursor, count, visit),
@@ -117,7 +118,7 @@ impl SetRead<'_> {
     }
 
     /// Visits one random member. The choice is as uniform as the engine allows.
-    pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         match self {
             Self::Native(set) => {
                 set.random(rng, visit);

@@ -69,7 +69,7 @@ impl ZsetRead<'_> {
     }
 
     /// Returns whether the encoding is `listpack`.
-    pub fn is_compact(&self) -> bool {
+    pub(crate) fn is_compact(&self) -> bool {
         match self {
             Self::Native(zset) => zset.is_compact(),
             Self::Rows(zset) => zset.is_compact(),

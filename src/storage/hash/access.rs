@@ -31,7 +31,7 @@ const FIRST_COUNT: u32 = 5;
 
 /// The meaning of an access clock's detail, its low 8 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tracking {
+pub(crate) enum Tracking {
     /// The detail is constant, so that reads update a key's clock at most once a second.
     Seconds = 0,
     /// The detail is the fraction of the second of the last access.
@@ -50,10 +50,10 @@ thread_local! {
 }
 
 /// While this guard lives, the current thread records no access (`CLIENT NO-TOUCH`). Do not hold it across an await.
-pub struct IgnoredAccesses(());
+pub(crate) struct IgnoredAccesses(());
 
 impl IgnoredAccesses {
-    pub fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         IS_IGNORING.set(true);
         Self(())
     }
@@ -66,14 +66,14 @@ impl Drop for IgnoredAccesses {
 }
 
 /// Sets how all hash engines of the process track accesses, with `lfu-log-factor` and `lfu-decay-time`.
-pub fn track_accesses(tracking: Tracking, log_factor: u32, decay_minutes: u32) {
+pub(crate) fn track_accesses(tracking: Tracking, log_factor: u32, decay_minutes: u32) {
     LOG_FACTOR.store(log_factor, Relaxed);
     DECAY_MINUTES.store(decay_minutes, Relaxed);
     TRACKING.store(tracking as u8, Relaxed);
 }
 
 /// Returns whether access frequency is tracked (LFU).
-pub fn counts_accesses() -> bool {
+pub(crate) fn counts_accesses() -> bool {
     TRACKING.load(Relaxed) == Tracking::Frequency as u8
 }
 

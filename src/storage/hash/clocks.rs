@@ -21,12 +21,12 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Where a scan of clocks resumes: database, slot, and position in the slot. The default is the start.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ClockCursor(u16, u16, usize);
+pub(crate) struct ClockCursor(u16, u16, usize);
 
 impl HashEngine {
     /// Appends the next chunk of clocks for the keys in `slots`, if any eviction policy uses clocks. With LFU, omits
     /// keys whose counter is that of a new key. Returns where to resume, or `None` at the end.
-    pub fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
+    pub(crate) fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
         let mut seen = 0;
         for (db, database) in self.numbered().filter(|(db, _)| db.0 >= from.0 && access::is_tracked()) {
             for slot in slots.iter().filter(|slot| (db.0, slot.0) >= (from.0, from.1)) {
@@ -50,7 +50,7 @@ impl HashEngine {
     }
 
     /// Applies a chunk of clocks to the keys in `slots`, whether hidden or not.
-    pub fn load_clocks(&self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
+    pub(crate) fn load_clocks(&self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let mut reader = Reader::new(chunk, "access clocks");
         while reader.remaining() > 0 {
             let (db, key, clock) = (Db(reader.u16()?), reader.sized()?, reader.u32()?);

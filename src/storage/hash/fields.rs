@@ -248,25 +248,21 @@ impl<'a> HashFields<'a> {
     }
 
     /// Returns the number of fields, including expired fields that have not been removed yet.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self.form {
             Form::Compact(bytes) => compact::len(bytes) as u64,
             Form::Large(hash) => hash.len() as u64,
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Whether all fields have expired.
-    pub fn is_expired(&self) -> bool {
+    pub(crate) fn is_expired(&self) -> bool {
         let Form::Large(hash) = self.form else { return false };
         let last = hash.expiries.as_ref().and_then(|expiries| expiries.by_time.last_and_count());
         last.is_some_and(|(last, count)| last.at < self.now && count == hash.len())
     }
 
-    pub fn live_len(&self) -> u64 {
+    pub(crate) fn live_len(&self) -> u64 {
         match self.form {
             Form::Large(hash) if self.has_due_fields() => {
                 hash.records().iter().filter(|blob| !Record::of(blob).is_expired(self.now)).count() as u64
@@ -275,7 +271,7 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    pub fn get(&self, field: &[u8]) -> Option<&'a [u8]> {
+    pub(crate) fn get(&self, field: &[u8]) -> Option<&'a [u8]> {
         match self.form {
             Form::Compact(bytes) => compact::get(bytes, field),
             Form::Large(hash) => {
@@ -285,7 +281,7 @@ impl<'a> HashFields<'a> {
     }
 
     /// Returns `None` if the field does not exist, and `Some(None)` if it has no expiry.
-    pub fn field_expiry(&self, field: &[u8]) -> Option<Option<UnixMs>> {
+    pub(crate) fn field_expiry(&self, field: &[u8]) -> Option<Option<UnixMs>> {
         match self.form {
             Form::Compact(bytes) => compact::get(bytes, field).map(|_| None),
             Form::Large(hash) => {
@@ -294,16 +290,16 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    pub fn has_expiries(&self) -> bool {
+    pub(crate) fn has_expiries(&self) -> bool {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some())
     }
 
-    pub fn has_due_fields(&self) -> bool {
+    pub(crate) fn has_due_fields(&self) -> bool {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some_and(|at| self.now > at))
     }
 
     /// Visits the fields in order until `visit` returns false.
-    pub fn for_each(&self, visit: &mut VisitField<'_>) {
+    pub(crate) fn for_each(&self, visit: &mut VisitField<'_>) {
         match self.form {
             Form::Compact(bytes) => {
                 compact::iter(bytes).all(|(field, value)| visit(field, value));
@@ -317,7 +313,7 @@ impl<'a> HashFields<'a> {
 
     /// Runs one step of `HSCAN`. A `hashtable` is scanned downwards, and the cursor is the position below which to
     /// resume. Other encodings are returned in a single step.
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> ScanCursor {
+    pub(crate) fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> ScanCursor {
         let hash = match self.form {
             Form::Large(hash) if !hash.is_small() => hash,
             _ => {
@@ -335,7 +331,7 @@ impl<'a> HashFields<'a> {
     }
 
     /// Visits one random unexpired field, if there is any.
-    pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) {
         match self.form {
             Form::Compact(bytes) => {
                 if let Some((field, value)) = compact::iter(bytes).nth(rng.below(self.len()) as usize) {

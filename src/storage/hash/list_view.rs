@@ -30,18 +30,14 @@ impl<'a> ListElements<'a> {
         Self(Form::Large(list))
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self.0 {
             Form::Small { count, .. } => count as u64,
             Form::Large(list) => list.len(),
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn get(&self, index: u64) -> Option<&'a [u8]> {
+    pub(crate) fn get(&self, index: u64) -> Option<&'a [u8]> {
         match self.0 {
             Form::Small { count, .. } if index >= count as u64 => None,
             Form::Small { packed, count } => {
@@ -52,7 +48,7 @@ impl<'a> ListElements<'a> {
     }
 
     /// Visits the elements starting at index `from`, towards the head if `reverse`, until `visit` returns false.
-    pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) {
+    pub(crate) fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) {
         match self.0 {
             Form::Small { count, .. } if from >= count as u64 => {}
             Form::Small { packed, count } if reverse => {

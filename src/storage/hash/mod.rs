@@ -92,16 +92,17 @@ mod zsets;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-pub use access::{IgnoredAccesses, Tracking, counts_accesses, track_accesses};
-pub use clocks::ClockCursor;
-pub use fields::HashFields;
-pub use list_view::ListElements;
-pub use sampling::{KeyClass, Sample, SeenAmounts};
-pub use set_members::SetMembers;
-pub use sharing::snapshot_bytes;
-pub use slab::{idle_bytes, release_spare_blocks};
-pub use snapshot::{HashSnapshot, SlotCursor};
-pub use sorted::SortedSet;
+pub(crate) use access::{IgnoredAccesses, Tracking, counts_accesses, track_accesses};
+pub(crate) use clocks::ClockCursor;
+pub(crate) use fields::HashFields;
+pub(crate) use list_view::ListElements;
+pub(crate) use sampling::{KeyClass, SeenAmounts};
+pub(crate) use set_members::SetMembers;
+pub(crate) use sharing::snapshot_bytes;
+pub(crate) use slab::{idle_bytes, release_spare_blocks};
+pub(crate) use snapshot::HashSnapshot;
+pub use snapshot::SlotCursor;
+pub(crate) use sorted::SortedSet;
 pub(in crate::storage) use stream::MemoryStream;
 
 use self::access::clock_of;
@@ -168,7 +169,7 @@ impl HashEngine {
         Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new(), shifts: Vec::new() }
     }
 
-    pub fn encoding_settings(&self) -> &EncodingSettings {
+    pub(crate) fn encoding_settings(&self) -> &EncodingSettings {
         &self.encoding
     }
 
@@ -179,7 +180,7 @@ impl HashEngine {
     }
 
     /// Sets the current time. Call it before loading, so that the idle time of loaded keys counts from `now`.
-    pub fn set_clock(&mut self, now: UnixMs) {
+    pub(crate) fn set_clock(&mut self, now: UnixMs) {
         self.clock = clock_of(now);
     }
 
@@ -189,7 +190,7 @@ impl HashEngine {
     }
 
     /// Begins a snapshot of the slots that are not hidden.
-    pub fn begin_visible_snapshot(&mut self) -> HashSnapshot {
+    pub(crate) fn begin_visible_snapshot(&mut self) -> HashSnapshot {
         let hidden = self.databases.hidden.clone();
         self.begin_snapshot_without(hidden.iter())
     }
@@ -217,15 +218,10 @@ impl HashEngine {
     }
 
     /// Continues a [compaction](crate::types::compaction) of all databases.
-    pub fn compact(&mut self, compaction: &mut Compaction) -> Step {
+    pub(crate) fn compact(&mut self, compaction: &mut Compaction) -> Step {
         compaction.each(self.databases.len(), |compaction, number| {
             self.databases[number].as_mut().map_or(DONE, |database| database.compact(compaction))
         })
-    }
-
-    /// Number of keys in a slot of a database, expired ones included.
-    pub fn keys_in_slot(&self, db: Db, slot: Slot) -> usize {
-        self.database(db).and_then(|database| database.slot(slot)).map_or(0, |slot| slot.table.len())
     }
 
     #[inline]

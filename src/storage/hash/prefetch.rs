@@ -84,7 +84,7 @@ fn records(probes: &mut [Probe<'_>]) {
 
 impl HashEngine {
     /// Prefetches for consecutive random pops from a large set. `generators` yields each pop's random number generator.
-    pub fn prefetch_random_pops(&self, at: Address<'_>, generators: impl Iterator<Item = Rng>) {
+    pub(crate) fn prefetch_random_pops(&self, at: Address<'_>, generators: impl Iterator<Item = Rng>) {
         if let Some(Large::Set(set)) = self.large_value(at)
             && set.records().has_pages()
         {
@@ -95,7 +95,7 @@ impl HashEngine {
     }
 
     /// Prefetches for `count` pops from the low end of a large sorted set, or from the high end if `reverse`.
-    pub fn prefetch_ranked_pops(&self, at: Address<'_>, count: usize, reverse: bool) {
+    pub(crate) fn prefetch_ranked_pops(&self, at: Address<'_>, count: usize, reverse: bool) {
         if let Some(Large::Zset(zset)) = self.large_value(at) {
             zset.prefetch_removals(if reverse { zset.len().saturating_sub(count)..zset.len() } else { 0..count });
         }

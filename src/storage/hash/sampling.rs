@@ -28,23 +28,23 @@ const RUNS: u64 = 64;
 /// The keys of a database that share their longest metered prefix, and either all have an expiry or all have none.
 #[derive(Clone, Copy)]
 pub struct KeyClass<'a> {
-    pub db: Db,
+    pub(crate) db: Db,
     /// The longest matching prefix among those passed to `HashEngine::meter`, or empty if none matches.
-    pub prefix: &'a [u8],
-    pub is_volatile: bool,
+    pub(crate) prefix: &'a [u8],
+    pub(crate) is_volatile: bool,
 }
 
 /// The amounts that [`HashEngine::for_each_change`] last reported, by database and class.
 #[derive(Default)]
-pub struct SeenAmounts(Vec<(Mark, Vec<Amount>)>);
+pub(crate) struct SeenAmounts(Vec<(Mark, Vec<Amount>)>);
 
 pub struct Sample<'a> {
-    pub db: Db,
-    pub key: &'a [u8],
+    pub(crate) db: Db,
+    pub(crate) key: &'a [u8],
     /// The memory that evicting the key frees.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Keys of a higher rank are evicted first.
-    pub rank: u64,
+    pub(crate) rank: u64,
 }
 
 impl HashEngine {
@@ -52,14 +52,14 @@ impl HashEngine {
     ///
     /// # Panics
     /// If a database has already been created.
-    pub fn meter<'p>(&mut self, prefixes: impl Iterator<Item = &'p [u8]>) {
+    pub(crate) fn meter<'p>(&mut self, prefixes: impl Iterator<Item = &'p [u8]>) {
         assert!(self.databases.is_empty(), "prefixes are metered from the first key on");
         self.databases.prefixes = PrefixList::new(prefixes).into();
     }
 
     /// Visits each class whose amount differs from `seen`, with the old and the new amount, and updates `seen`. Hidden
     /// keys are included, since they use memory.
-    pub fn for_each_change(&self, seen: &mut SeenAmounts, mut visit: impl FnMut(KeyClass<'_>, Amount, Amount)) {
+    pub(crate) fn for_each_change(&self, seen: &mut SeenAmounts, mut visit: impl FnMut(KeyClass<'_>, Amount, Amount)) {
         let prefixes = &self.databases.prefixes;
         seen.0.resize_with(seen.0.len().max(self.databases.len()), Default::default);
         for (db, (mark, amounts)) in (0..).map(Db).zip(&mut seen.0) {
@@ -130,12 +130,12 @@ impl HashEngine {
     }
 
     /// Returns a key's access counter, for `OBJECT FREQ`.
-    pub fn frequency(&self, at: Address<'_>, now: UnixMs) -> Option<u8> {
+    pub(crate) fn frequency(&self, at: Address<'_>, now: UnixMs) -> Option<u8> {
         self.live(at, now).map(|found| access::frequency(found.blob().clock(), access::clock_of(now)))
     }
 
     /// Sets a key's access clock from RESTORE's IDLETIME and FREQ options.
-    pub fn restore_accesses(&self, at: Address<'_>, now: UnixMs, idle_seconds: u64, frequency: Option<u8>) {
+    pub(crate) fn restore_accesses(&self, at: Address<'_>, now: UnixMs, idle_seconds: u64, frequency: Option<u8>) {
         if let Some(found) = self.live(at, now) {
             found.blob().set_clock(access::restored(access::clock_of(now), idle_seconds, frequency));
         }

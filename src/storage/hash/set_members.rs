@@ -6,7 +6,7 @@ use super::paged::Paged;
 use super::record::{self, Payload, Record};
 use super::small_set;
 use crate::storage::ScanCursor;
-use crate::storage::sets::{SetEncoding, VisitMember};
+use crate::storage::sets::VisitMember;
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
@@ -121,25 +121,14 @@ impl<'a> SetMembers<'a> {
         Self(Form::Large(set))
     }
 
-    pub fn encoding(&self) -> SetEncoding {
-        match self.0 {
-            Form::Small(bytes) => small_set::encoding(bytes),
-            Form::Large(_) => SetEncoding::Hashtable,
-        }
-    }
-
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self.0 {
             Form::Small(bytes) => small_set::len(bytes) as u64,
             Form::Large(set) => set.len() as u64,
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn contains(&self, member: &[u8]) -> bool {
+    pub(crate) fn contains(&self, member: &[u8]) -> bool {
         match self.0 {
             Form::Small(bytes) => small_set::contains(bytes, member),
             Form::Large(set) => set.contains(member),
@@ -147,7 +136,7 @@ impl<'a> SetMembers<'a> {
     }
 
     /// Returns a member's position in the iteration order of a large set. Always `None` for a small set.
-    pub fn place(&self, member: &[u8]) -> Option<usize> {
+    pub(crate) fn place(&self, member: &[u8]) -> Option<usize> {
         match self.0 {
             Form::Small(_) => None,
             Form::Large(set) => set.table.find(hash_of(member), member),
@@ -155,7 +144,7 @@ impl<'a> SetMembers<'a> {
     }
 
     /// Visits the members in order until `visit` returns false.
-    pub fn for_each(&self, visit: &mut VisitMember<'_>) {
+    pub(crate) fn for_each(&self, visit: &mut VisitMember<'_>) {
         match self.0 {
             Form::Small(bytes) => small_set::for_each(bytes, visit),
             Form::Large(set) => {
@@ -166,7 +155,7 @@ impl<'a> SetMembers<'a> {
 
     /// Runs one step of `SSCAN`. A large set is scanned downwards, and the cursor is the position below which to
     /// resume. A small set is returned in a single step.
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
+    pub(crate) fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
         let Form::Large(set) = self.0 else {
             self.for_each(visit);
             return ScanCursor::START;
@@ -181,7 +170,7 @@ impl<'a> SetMembers<'a> {
     }
 
     /// Visits one member chosen uniformly at random.
-    pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) {
         let chosen = rng.below(self.len()) as usize;
         match self.0 {
             Form::Small(bytes) => small_set::nth(bytes, chosen, visit),

@@ -23,7 +23,7 @@ thread_local! {
 }
 
 /// Returns the bytes that only snapshots keep alive. This memory is temporary and does not count as data.
-pub fn snapshot_bytes() -> usize {
+pub(crate) fn snapshot_bytes() -> usize {
     usize::try_from(SNAPSHOT_BYTES.load(Ordering::Relaxed)).unwrap_or(0)
 }
 

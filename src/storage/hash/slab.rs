@@ -236,7 +236,7 @@ pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut
 }
 
 /// Returns all spare blocks to their slabs, since each may keep a slab alive, and releases the empty slabs.
-pub fn release_spare_blocks() {
+pub(crate) fn release_spare_blocks() {
     let lists = || LISTS.iter().flat_map(|set| set.iter().enumerate());
     for (size, list) in lists() {
         let (spare, count) = {
@@ -261,7 +261,7 @@ pub fn release_spare_blocks() {
 }
 
 /// Returns the slab memory of the process that holds no record, in bytes.
-pub fn idle_bytes() -> usize {
+pub(crate) fn idle_bytes() -> usize {
     // A block may be allocated through one list and freed through another, so only the sum is meaningful.
     let mut idle = 0isize;
     for set in &LISTS {

@@ -169,12 +169,12 @@ impl HashSnapshot {
     }
 
     /// Returns whether the last value of a chunk continues in the next chunk.
-    pub fn is_unfinished(chunk: &[u8]) -> bool {
+    pub(crate) fn is_unfinished(chunk: &[u8]) -> bool {
         chunk::is_unfinished(chunk)
     }
 
     /// Takes the completed chunks from the queue. The caller must write them in order.
-    pub fn drain(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
+    pub(crate) fn drain(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
         let pieces = self.shared.writer.lock().take_full();
         pieces.into_iter().flat_map(Piece::into_chunks)
     }

@@ -255,29 +255,25 @@ impl<'a> SortedSet<'a> {
         Self(Form::Large(zset))
     }
 
-    pub fn is_compact(&self) -> bool {
+    pub(crate) fn is_compact(&self) -> bool {
         matches!(self.0, Form::Compact(_))
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         match self.0 {
             Form::Compact(bytes) => compact_zset::len(bytes) as u64,
             Form::Large(zset) => zset.len() as u64,
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match self.0 {
             Form::Compact(bytes) => compact_zset::score(bytes, member),
             Form::Large(zset) => zset.table.find(hash_of(member), member).map(|position| zset.scores[position]),
         }
     }
 
-    pub fn rank(&self, member: &[u8]) -> Option<(u64, f64)> {
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<(u64, f64)> {
         match self.0 {
             Form::Compact(bytes) => {
                 let mut members = compact_zset::iter(bytes).enumerate();
@@ -290,7 +286,7 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    pub fn count_before(&self, edge: ZsetEdge<'_>) -> u64 {
+    pub(crate) fn count_before(&self, edge: ZsetEdge<'_>) -> u64 {
         match self.0 {
             Form::Compact(bytes) => {
                 let members: Vec<(f64, &[u8])> = compact_zset::iter(bytes).collect();
@@ -317,7 +313,7 @@ impl<'a> SortedSet<'a> {
     }
 
     /// Visits the members in a range of ranks, descending if `reverse`.
-    pub fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) {
+    pub(crate) fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) {
         let ranks = ranks.start as usize..ranks.end as usize;
         match self.0 {
             Form::Compact(bytes) => {
@@ -338,7 +334,7 @@ impl<'a> SortedSet<'a> {
 
     /// Runs one step of `ZSCAN`. A large set is scanned downwards in table order, and the cursor is the position below
     /// which to resume. A compact set is returned in a single step.
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
+    pub(crate) fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
         let Form::Large(zset) = self.0 else {
             self.walk(0..self.len(), false, visit);
             return ScanCursor::START;
@@ -359,7 +355,7 @@ impl<'a> SortedSet<'a> {
     }
 
     /// Visits one member chosen uniformly at random.
-    pub fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) {
         let chosen = rng.below(self.len()) as usize;
         match self.0 {
             Form::Compact(bytes) => {

@@ -12,4 +12,4 @@ pub enum ListEnd {
 }
 
 /// Called with an element; returns whether to continue.
-pub type VisitElement<'v> = dyn FnMut(&[u8]) -> bool + 'v;
+pub(crate) type VisitElement<'v> = dyn FnMut(&[u8]) -> bool + 'v;

@@ -5,7 +5,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// Extends a checksum with more bytes. The initial value is 0.
-pub fn crc64(crc: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn crc64(crc: u64, bytes: &[u8]) -> u64 {
     // For a reflected CRC, the crate expects the initial value bit-reversed.
     let mut digest = CRC.digest_with_initial(crc.reverse_bits());
     digest.update(bytes);

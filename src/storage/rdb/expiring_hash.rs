@@ -17,7 +17,7 @@ use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
 /// The latest field expiry that Redis can load. Redis's commands accept only 46-bit times; Valkey's accept larger ones.
-pub const EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
+pub(crate) const EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
 const EXPIRY_MAX_MS_BEFORE_REDIS_8: i64 = 1 << 46;
 
 /// Writes the fields in Valkey's format, and returns the type byte.

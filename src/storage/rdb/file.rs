@@ -23,8 +23,9 @@ use std::io;
 
 pub(crate) use read::may_lack_entries;
 pub(super) use read::translate;
-pub use read::{Entry, FileReader, ModuleData, Record, translate_payload};
-pub use write::{FileWriter, FragmentEnd};
+pub(crate) use read::translate_payload;
+pub use read::{Entry, FileReader, Record};
+pub(crate) use write::{FileWriter, FragmentEnd};
 pub(in crate::storage) use write::{Items, Outline};
 
 use super::REDIS_VERSION_MAX;
@@ -49,7 +50,7 @@ const OP_EXPIRY_S: u8 = 253;
 const OP_SELECT: u8 = 254;
 const OP_END: u8 = 255;
 
-pub fn has_magic(bytes: &[u8]) -> bool {
+pub(crate) fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC) || bytes.starts_with(VALKEY_MAGIC)
 }
 

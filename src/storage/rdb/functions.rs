@@ -10,7 +10,7 @@ use super::output::Output;
 use super::{RestoreError, VERSION, crc64, split};
 use crate::limits::LIBRARIES_MAX_BYTES;
 
-pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
+pub(crate) fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for text in texts {
         payload.push(OP_FUNCTION);
@@ -22,7 +22,7 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
 }
 
 /// Returns the source code of the libraries in a payload.
-pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
+pub(crate) fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
     /// Fixed overhead per library, counted against the size limit.
     const TEXT_BYTES: usize = 512;
     let (mut input, mut texts, mut bytes) = (Input::new(split(payload, false)?.0, "functions"), Vec::new(), 0);

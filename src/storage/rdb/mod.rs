@@ -21,7 +21,7 @@
 mod crc64;
 mod expiring_hash;
 pub mod file;
-pub mod functions;
+pub(crate) mod functions;
 mod input;
 mod intset;
 mod kinds;
@@ -30,7 +30,7 @@ mod load;
 mod lzf;
 mod module;
 mod output;
-pub mod pieces;
+pub(crate) mod pieces;
 mod save;
 mod stream;
 #[cfg(test)]
@@ -38,9 +38,10 @@ mod tests;
 mod ziplist;
 mod zipmap;
 
-pub use crc64::crc64;
-pub use expiring_hash::EXPIRY_MAX_MS as FIELD_EXPIRY_MAX_MS;
-pub use save::{Dialect, SaveOptions};
+pub(crate) use crc64::crc64;
+pub(crate) use expiring_hash::EXPIRY_MAX_MS as FIELD_EXPIRY_MAX_MS;
+pub(crate) use save::Dialect;
+pub use save::SaveOptions;
 
 use input::{Input, Memory};
 
@@ -51,13 +52,13 @@ use crate::types::extension::Identity;
 use crate::types::{Db, text};
 
 /// The RDB version of Redis 7.0, the oldest that is written.
-pub const VERSION: u16 = 10;
+pub(crate) const VERSION: u16 = 10;
 /// The RDB version of Redis 7.4, and the newest that RESTORE accepts below feature level 5.
 const VERSION_HASH_EXPIRY: u16 = 12;
 /// The newest RDB version of Redis that is accepted. Reading still fails at the first value of an unknown type.
 const REDIS_VERSION_MAX: u16 = 17;
 /// The RDB version of Valkey 9.
-pub const VALKEY_VERSION: u16 = 80;
+pub(crate) const VALKEY_VERSION: u16 = 80;
 
 const FOOTER_BYTES: usize = 10;
 
@@ -73,7 +74,7 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// Returns whether decoding stopped at the memory budget, so that the payload may be valid.
-    pub fn is_too_large(&self) -> bool {
+    pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, Self::Damaged(error) if error.reason == input::TOO_MUCH_MEMORY)
     }
 }
@@ -87,7 +88,7 @@ pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     dump_for(Dialect::Redis70, object, options)
 }
 
-pub fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
+pub(crate) fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     let mut value = vec![0];
     value[0] = save::save(object, options, dialect, &mut value);
     with_footer(value)
@@ -95,7 +96,7 @@ pub fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> 
 
 /// Re-encodes a payload for a server of the given dialect. Returns `None`, without validating the payload, if its
 /// type has no better encoding for that server.
-pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, RestoreError> {
+pub(crate) fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, RestoreError> {
     let is_foreign = match payload.first().copied().unwrap_or_default() {
         kinds::STREAM_3 => dialect == Dialect::Redis70,
         kinds::HASH_METADATA | kinds::HASH_LISTPACK_EX => dialect == Dialect::Valkey,
@@ -107,7 +108,7 @@ pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, Rest
 }
 
 /// Returns whether a payload written by kvorum is a stream with state that Valkey cannot represent.
-pub fn exceeds_valkey(payload: &[u8]) -> bool {
+pub(crate) fn exceeds_valkey(payload: &[u8]) -> bool {
     matches!(payload, [kinds::STREAM_4 | kinds::STREAM_5, ..])
 }
 
@@ -116,38 +117,38 @@ fn module_id_of(value: &[u8]) -> Option<u64> {
 }
 
 /// Returns the extension type of an encoded value, which may or may not have a footer.
-pub fn extension_of(value: &[u8]) -> Option<&'static Identity> {
+pub(crate) fn extension_of(value: &[u8]) -> Option<&'static Identity> {
     module::type_of(module_id_of(value)?).map(|entry| &entry.identity)
 }
 
 /// Returns whether an encoded value is a Bloom filter that Valkey can load.
-pub fn is_valkey_filter(value: &[u8]) -> bool {
+pub(crate) fn is_valkey_filter(value: &[u8]) -> bool {
     module_id_of(value).is_some_and(module::is_valkey_filter)
 }
 
 /// Describes the first number that would be rounded if the encoded value, a JSON document, were stored.
-pub fn rounding_in(value: &[u8]) -> Option<String> {
+pub(crate) fn rounding_in(value: &[u8]) -> Option<String> {
     describe_rounding(&module::json_text(value.strip_prefix(&[kinds::MODULE])?)?)
 }
 
 /// Like [`rounding_in`], for JSON text.
-pub fn describe_rounding(json: &[u8]) -> Option<String> {
+pub(crate) fn describe_rounding(json: &[u8]) -> Option<String> {
     let number = crate::types::json::rounded_number(json)?;
     Some(format!("the JSON number {}, which kvorum can only store rounded", text::key(number.as_bytes())))
 }
 
 /// Returns whether a module has attached data to the key of a DUMP payload.
-pub fn has_module_data(payload: &[u8]) -> bool {
+pub(crate) fn has_module_data(payload: &[u8]) -> bool {
     payload.first() == Some(&file::OP_KEY_METADATA)
 }
 
 /// Returns the value's extension type if Redis cannot load kvorum's encoding of that type.
-pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
+pub(crate) fn unportable_type(object: &Object) -> Option<&'static Identity> {
     let Object::Extension(object) = object else { return None };
     Some(object.head.identity()).filter(|identity| !identity.is_portable())
 }
 
-pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
+pub(crate) fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
     format!(
         "key {} in database {}: the target may not be able to load this format of {}",
         text::key(key),
@@ -157,7 +158,7 @@ pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
 }
 
 /// Returns whether a value encoded by kvorum, with or without a footer, is a hash with expiring fields.
-pub fn has_field_expiries(value: &[u8]) -> bool {
+pub(crate) fn has_field_expiries(value: &[u8]) -> bool {
     matches!(value, [kinds::HASH_METADATA | kinds::HASH_LISTPACK_EX | kinds::VALKEY_HASH, ..])
 }
 
@@ -216,7 +217,7 @@ fn decode_all(mut input: Input<'_>) -> Result<Object, DecodeError> {
 }
 
 /// Adds a footer to a type byte and body, making a RESTORE payload.
-pub fn payload(value: &[u8]) -> Vec<u8> {
+pub(crate) fn payload(value: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(value.len() + FOOTER_BYTES);
     payload.extend_from_slice(value);
     with_footer(payload)

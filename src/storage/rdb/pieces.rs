@@ -6,23 +6,23 @@ use crate::storage::Object;
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 
-pub type Command = Vec<Vec<u8>>;
+pub(crate) type Command = Vec<Vec<u8>>;
 
 /// The commands that rebuild a list, set, hash or sorted set.
-pub struct Pieces {
+pub(crate) struct Pieces {
     /// The commands that add the elements, in order.
-    pub additions: Vec<Command>,
+    pub(crate) additions: Vec<Command>,
     /// The commands that set field expiries, to be run after `additions`.
-    pub expiries: Vec<Command>,
-    pub count: usize,
+    pub(crate) expiries: Vec<Command>,
+    pub(crate) count: usize,
     /// The command that returns the number of elements, such as LLEN.
-    pub count_command: &'static str,
+    pub(crate) count_command: &'static str,
 }
 
 impl Pieces {
     /// Splits a list, set, hash or sorted set into commands. Returns any other object as the error: commands cannot
     /// rebuild a stream exactly, and strings and extension values (such as JSON) are not split.
-    pub fn of(key: &[u8], object: Object) -> Result<Self, Object> {
+    pub(crate) fn of(key: &[u8], object: Object) -> Result<Self, Object> {
         Ok(match object {
             Object::List(elements) => Self::adding(key, ["RPUSH", "LLEN"], elements.into_iter().map(|it| [it])),
             Object::Set(members) => Self::adding(key, ["SADD", "SCARD"], members.into_iter().map(|it| [it])),

@@ -28,7 +28,7 @@ pub struct SaveOptions<'s> {
 
 /// The server that is to load a value. This matters only for hashes with expiring fields, and for streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
-pub enum Dialect {
+pub(crate) enum Dialect {
     /// Redis, in whichever version the value needs. Nothing is lost.
     #[default]
     Redis,

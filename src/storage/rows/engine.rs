@@ -313,7 +313,8 @@ impl Engine for RowEngine {
         if let Some(savepoint) = &mut self.savepoint {
             savepoint.note_flush(db, former);
         }
-        self.after_write()
+        self.entry_open = true;
+        Ok(())
     }
 
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()> {
@@ -321,7 +322,8 @@ impl Engine for RowEngine {
         if let Some(savepoint) = &mut self.savepoint {
             savepoint.note_swap(a, b);
         }
-        self.after_write()
+        self.entry_open = true;
+        Ok(())
     }
 
     fn set_encoding(&mut self, settings: &EncodingSettings) {

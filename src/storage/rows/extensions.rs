@@ -101,7 +101,8 @@ impl RowEdit<'_> {
     fn put_page(&mut self, row: Vec<u8>, page: Vec<u8>, is_new: bool) -> StorageResult<()> {
         self.layout.pages += u64::from(is_new);
         self.engine.overlay.put(row, page);
-        self.engine.after_write()
+        self.engine.entry_open = true;
+        Ok(())
     }
 
     /// Writes the head and the key's row.

@@ -262,7 +262,7 @@ pub(super) fn decode_database(row: &[u8], value: &[u8]) -> StorageResult<(Db, Ph
 // ---- positions: the order of SCAN ----
 
 /// A key's slot (14 bits) followed by its hash (32 bits).
-pub type Position = u64;
+pub(crate) type Position = u64;
 
 pub(in crate::storage) const POSITION_COUNT: u64 = 1 << 46;
 

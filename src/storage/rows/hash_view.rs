@@ -41,15 +41,11 @@ impl<'a> RowHash<'a> {
     }
 
     /// Returns the number of fields, including expired ones that have not been swept yet.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
-    pub fn get(&self, field: &[u8]) -> StorageResult<Option<Cow<'a, [u8]>>> {
+    pub(crate) fn get(&self, field: &[u8]) -> StorageResult<Option<Cow<'a, [u8]>>> {
         if self.is_due(field)? {
             return Ok(None);
         }
@@ -64,7 +60,7 @@ impl<'a> RowHash<'a> {
         }
     }
 
-    pub fn is_expired(&self) -> StorageResult<bool> {
+    pub(crate) fn is_expired(&self) -> StorageResult<bool> {
         let Some((times, now)) = self.due.filter(|(times, _)| times.count == self.len) else { return Ok(false) };
         let mut is_expired = true;
         self.reads.walk(&FieldTimes { earliest: now, ..times }.rows(), &mut |_, _| {
@@ -74,7 +70,7 @@ impl<'a> RowHash<'a> {
         Ok(is_expired)
     }
 
-    pub fn live_len(&self) -> StorageResult<u64> {
+    pub(crate) fn live_len(&self) -> StorageResult<u64> {
         let mut live = self.len;
         if let Some((times, now)) = self.due {
             self.reads.walk(&times.rows_before(now), &mut |_, _| {
@@ -86,7 +82,7 @@ impl<'a> RowHash<'a> {
     }
 
     /// Returns `None` if the field is absent or expired, and `Some(None)` if it has no expiry.
-    pub fn field_expiry(&self, field: &[u8]) -> StorageResult<Option<Option<UnixMs>>> {
+    pub(crate) fn field_expiry(&self, field: &[u8]) -> StorageResult<Option<Option<UnixMs>>> {
         if self.is_due(field)? || !self.contains(field)? {
             return Ok(None);
         }
@@ -96,11 +92,11 @@ impl<'a> RowHash<'a> {
         }
     }
 
-    pub fn has_expiries(&self) -> bool {
+    pub(crate) fn has_expiries(&self) -> bool {
         self.times.is_some_and(|times| times.count > 0)
     }
 
-    pub fn has_due_fields(&self) -> bool {
+    pub(crate) fn has_due_fields(&self) -> bool {
         self.due.is_some()
     }
 
@@ -110,7 +106,7 @@ impl<'a> RowHash<'a> {
     }
 
     /// Visits the fields that have not expired, ordered by name hash.
-    pub fn for_each(&self, visit: &mut VisitField<'_>) -> StorageResult<()> {
+    pub(crate) fn for_each(&self, visit: &mut VisitField<'_>) -> StorageResult<()> {
         self.reads.walk(&RowRange::with_prefix(element_prefix(self.version)), &mut |row, bytes| {
             let (_, field, value) = decode_element(row, bytes)?;
             Ok(self.is_due(field)? || visit(field, value))
@@ -119,7 +115,12 @@ impl<'a> RowHash<'a> {
 
     /// Runs one step of `HSCAN`. The cursor is the name hash to resume at, plus 1. Fields with the same name hash are
     /// visited in the same step. A compact hash is visited whole, whatever the cursor.
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> StorageResult<ScanCursor> {
+    pub(crate) fn scan(
+        &self,
+        cursor: ScanCursor,
+        count: usize,
+        visit: &mut VisitField<'_>,
+    ) -> StorageResult<ScanCursor> {
         if !self.big {
             self.for_each(visit)?;
             return Ok(ScanCursor::START);
@@ -142,7 +143,7 @@ impl<'a> RowHash<'a> {
     }
 
     /// Visits one random field, or none if all have expired.
-    pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) -> StorageResult<()> {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) -> StorageResult<()> {
         let len = self.live_len()?;
         if len == 0 {
             return Ok(());

@@ -25,7 +25,7 @@ static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(ALL_MAX_BYTES);
 
 /// Sets the cache's size limit to its share of `maxmemory`, capped at `ALL_MAX_BYTES`. Passing 0 selects the cap.
-pub fn limit_decoded_heads(maxmemory: u64) {
+pub(crate) fn limit_decoded_heads(maxmemory: u64) {
     let share = if maxmemory == 0 { usize::MAX } else { (maxmemory / MAXMEMORY_DIVISOR) as usize };
     LIMIT_BYTES.store(share.min(ALL_MAX_BYTES), Relaxed);
 }

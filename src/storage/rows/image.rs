@@ -253,7 +253,7 @@ impl RowEngine {
                 let row = row.filter(|row| row.len() < ROW_KEY_MAX_BYTES);
                 self.overlay
                     .put(row.ok_or_else(|| corrupt(&reader, "a row that belongs to no collection"))?, value.to_vec());
-                self.after_write()?;
+                self.entry_open = true;
                 continue;
             }
             let at = Address::new(Db(reader.u16()?), reader.sized()?);

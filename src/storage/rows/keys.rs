@@ -89,7 +89,8 @@ impl RowEngine {
             }
             _ => {}
         }
-        self.after_write()
+        self.entry_open = true;
+        Ok(())
     }
 
     /// Updates the indexes and counters as a key changes from `old` to `new`. Returns its physical database number.

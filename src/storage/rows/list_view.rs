@@ -11,20 +11,16 @@ pub struct RowList<'a> {
 }
 
 impl RowList<'_> {
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.tree.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.tree.len() == 0
-    }
-
-    pub fn get(&self, index: u64) -> StorageResult<Option<Vec<u8>>> {
+    pub(crate) fn get(&self, index: u64) -> StorageResult<Option<Vec<u8>>> {
         self.tree.get(&self.reads, index, <[u8]>::to_vec)
     }
 
     /// Visits the elements starting at index `from`, towards the head if `reverse` is set.
-    pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
+    pub(crate) fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
         self.tree.walk(&self.reads, from, reverse, &mut |element| Ok(visit(element)))
     }
 }

@@ -18,7 +18,7 @@
 //!   index or rank takes a few lookups, and a queue never iterates over its own tombstones.
 //!
 //! # Writing
-//! Writes go to an in-memory `overlay` first. [`Engine::commit`] marks the end of a log entry. If the overlay is large
+//! Writes go to an in-memory `overlay` first. [`commit`](super::Engine::commit) marks the end of a log entry. If the overlay is large
 //! by then, it is written as one atomic batch, together with the counters and the applied index. Except during a load
 //! or copy, the files therefore hold the state at the end of an entry, and that entry's index. A failed write leaves
 //! the overlay unchanged, and the next commit retries it. The B+ tree usually writes its batches in the background
@@ -102,24 +102,25 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-pub use format::Position;
+pub(crate) use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
-pub use hash_view::RowHash;
-pub use heads::limit_decoded_heads;
+pub(crate) use hash_view::RowHash;
+pub(crate) use heads::limit_decoded_heads;
 pub(super) use image::RowImage;
 #[cfg(test)]
 pub(crate) use interrupt::bytes_read;
 pub(crate) use interrupt::{Stop, interruptible, is_interrupted, reserve, within_memory};
-pub use list_view::RowList;
+pub(crate) use list_view::RowList;
+pub(crate) use options::LogSync;
+pub use options::RowOptions;
 pub(crate) use options::set_process_memory;
-pub use options::{LogSync, RowOptions};
-pub use prefetch::{RowRead, ValuePart};
-pub use set_view::RowSet;
-pub use store::FrozenRows;
+pub(crate) use prefetch::{RowRead, ValuePart};
+pub(crate) use set_view::RowSet;
+pub(crate) use store::FrozenRows;
 pub(crate) use store::{Demand, Fill};
 pub(super) use strings::PagedString;
-pub use verify::{FileCheck, Verified};
-pub use zset_view::RowZset;
+pub(crate) use verify::FileCheck;
+pub(crate) use zset_view::RowZset;
 
 use btree::BTreeStore;
 use databases::Databases;
@@ -136,7 +137,7 @@ use savepoint::Savepoint;
 use store::{OrderedStore, Rows};
 use writer::Writer;
 
-use super::{EncodingSettings, Engine, StorageError, StorageResult};
+use super::{EncodingSettings, StorageError, StorageResult};
 use crate::limits::{ENTRIES_UNDER_WAY_MAX, UNWRITTEN_ROWS_MAX_BYTES};
 
 /// The overlay is written to the files when it reaches `rows` or `bytes`.
@@ -206,8 +207,6 @@ pub struct RowEngine {
     activity: idle::Activity,
     /// Whether a log entry has written anything since the last commit.
     entry_open: bool,
-    /// Whether a snapshot is being loaded, in which case the overlay may be flushed in the middle of an entry.
-    loading: bool,
     /// Where the sweep starts to look for garbage rows, each of which names deleted data that still has rows.
     garbage: Front,
     removed: RemovedElements,
@@ -244,12 +243,12 @@ impl RowEngine {
     }
 
     /// Returns whether an interrupted load or copy left a directory's files incomplete, so that it cannot be opened.
-    pub fn must_rebuild(path: &Path) -> StorageResult<bool> {
+    pub(crate) fn must_rebuild(path: &Path) -> StorageResult<bool> {
         Ok(markers::must_rebuild(path)?)
     }
 
     /// Deletes the directory if [`must_rebuild`](Self::must_rebuild) is true. Another replica must have the data.
-    pub fn discard_untrusted(path: &Path) -> StorageResult<()> {
+    pub(crate) fn discard_untrusted(path: &Path) -> StorageResult<()> {
         if Self::must_rebuild(path)? {
             std::fs::remove_dir_all(path)?;
         }
@@ -291,7 +290,6 @@ impl RowEngine {
             flushed: state.applied,
             activity: idle::Activity::default(),
             entry_open: false,
-            loading: false,
             garbage: Front::default(),
             removed: RemovedElements::default(),
             first_times: FirstTimes::default(),
@@ -301,33 +299,14 @@ impl RowEngine {
         }
     }
 
-    /// Starts loading a snapshot into this engine, which must be empty. To bound memory use, rows may now be flushed in
-    /// the middle of an entry. The files are marked as incomplete until [`end_load`](Self::end_load) succeeds.
-    pub fn begin_load(&mut self) -> StorageResult<()> {
-        markers::begin_loading(&self.directory)?;
-        self.loading = true;
-        Ok(())
-    }
-
-    /// Finishes loading a snapshot whose last entry is `index`, and makes the files durable. Slow.
-    pub fn end_load(&mut self, index: u64) -> StorageResult<()> {
-        self.commit(index)?;
-        if let Some(job) = self.prepare_sync()? {
-            job()?;
-        }
-        markers::end_loading(&self.directory)?;
-        self.loading = false;
-        Ok(())
-    }
-
     /// Returns a snapshot of all rows as of the last commit, for another replica. Must be called between log entries.
-    pub fn freeze(&mut self) -> StorageResult<Box<dyn FrozenRows>> {
+    pub(crate) fn freeze(&mut self) -> StorageResult<Box<dyn FrozenRows>> {
         self.flush_overlay()?;
         Ok(self.users.reading(self.files.freeze()?))
     }
 
     /// Returns a read-only engine with the state as of the last commit. Must be called between log entries.
-    pub fn pin(&mut self) -> StorageResult<Self> {
+    pub(crate) fn pin(&mut self) -> StorageResult<Self> {
         self.flush_overlay()?;
         let mut pinned = Self::open(self.files.pin()?, &self.directory, self.order, self.flush)?;
         pinned.databases.hide(self.databases.hidden());
@@ -338,7 +317,7 @@ impl RowEngine {
 
     /// Deletes all rows, to replace them with another replica's frozen rows. The files are marked as incomplete until
     /// [`end_copy`](Self::end_copy) succeeds.
-    pub fn begin_copy(&mut self) -> StorageResult<()> {
+    pub(crate) fn begin_copy(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
         // The rows of the batch in flight are about to be replaced, so its result does not matter.
         drop(self.finish_batch());
@@ -361,7 +340,7 @@ impl RowEngine {
     }
 
     /// Finishes [`begin_copy`](Self::begin_copy), reloads the counters, and makes the files durable. Slow.
-    pub fn end_copy(&mut self) -> StorageResult<()> {
+    pub(crate) fn end_copy(&mut self) -> StorageResult<()> {
         let (state, mut databases) = read_state(&*self.files)?;
         databases.hide(self.databases.hidden());
         self.databases = databases;
@@ -377,12 +356,12 @@ impl RowEngine {
     }
 
     /// Returns the term of the last entry in the files when they were opened or copied, or 0 if unknown.
-    pub fn applied_term(&self) -> u64 {
+    pub(crate) fn applied_term(&self) -> u64 {
         self.opened_term
     }
 
     /// Sets the term of the entries committed from now on.
-    pub fn set_term(&mut self, term: u64) {
+    pub(crate) fn set_term(&mut self, term: u64) {
         self.term = term;
     }
 
@@ -392,7 +371,7 @@ impl RowEngine {
     }
 
     /// Completes a finished batch, and writes the overlay if it is large. Used to retry after a full disk.
-    pub fn retry(&mut self) -> StorageResult<()> {
+    pub(crate) fn retry(&mut self) -> StorageResult<()> {
         // An entry that is still open here was aborted by a panic, and must never be written.
         if self.entry_open { Ok(()) } else { self.flush_if_large() }
     }
@@ -401,22 +380,12 @@ impl RowEngine {
         Merged::new(&self.overlay, &*self.files)
     }
 
-    /// Call after a log entry changes rows. Marks the entry as open and, during a load, flushes a large overlay.
-    fn after_write(&mut self) -> StorageResult<()> {
-        self.entry_open = true;
-        if !self.loading {
-            return Ok(());
-        }
-        self.wait_while_behind();
-        self.flush_if_large()
-    }
-
     /// Returns whether the next entry should wait for flushes or compactions. Call it only from the task that writes.
     pub(in crate::storage) fn is_behind(&self) -> bool {
         self.files.is_behind()
     }
 
-    /// Blocks until `is_behind` is false. Only for loads and copies, which lock readers out anyway.
+    /// Blocks until `is_behind` is false. Only for copies, which lock readers out anyway.
     fn wait_while_behind(&self) {
         while self.is_behind() {
             std::thread::sleep(BEHIND_POLL);

@@ -25,7 +25,7 @@ pub(super) fn process_memory_bytes() -> u64 {
 pub struct LogSync(Option<Arc<dyn Fn() -> io::Result<()> + Send + Sync>>);
 
 impl LogSync {
-    pub fn new(sync: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(sync: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(sync)))
     }
 

@@ -30,7 +30,7 @@ const QUICK_ROWS_MAX_BYTES: usize = 256 << 10;
 
 /// The part of a value that a command reads, in addition to the key's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ValuePart<'a> {
+pub(crate) enum ValuePart<'a> {
     /// No particular part. Only the key's row is prefetched, although the command may read a whole paged string.
     Key,
     /// A field of a hash, a member of a set or sorted set, or an item of an extension type.
@@ -69,7 +69,7 @@ enum Missing {
 }
 
 /// A disk read that loads rows into the caches.
-pub struct RowRead {
+pub(crate) struct RowRead {
     files: SharedFiles,
     missing: Missing,
 }
@@ -82,7 +82,7 @@ impl PartialEq for RowRead {
 
 impl RowRead {
     /// Performs the read, blocking on the disk. Needs no store lock, and may run concurrently with writes.
-    pub fn run(&self) {
+    pub(crate) fn run(&self) {
         let files = self.files.read();
         let Some(Ok(view)) = files.as_ref().map(|files| files.view()) else { return };
         let mut left = FIRST_ELEMENTS;

@@ -82,7 +82,7 @@ impl RowEngine {
     }
 
     pub(super) fn can_be_replaced(&self) -> bool {
-        let is_in_use = self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1;
+        let is_in_use = self.entry_open || Arc::strong_count(&self.users.0) > 1;
         // During an unfinished copy from another replica, a replacement would lose the `loading` marker file.
         !is_in_use && matches!(Self::must_rebuild(&self.directory), Ok(false))
     }
@@ -96,7 +96,7 @@ impl RowEngine {
     /// most of a file obsolete, and every scan has to skip the deletions. Also, an edited head in `heads` cannot be
     /// evicted until it is written.
     fn has_waiting_rows(&self) -> bool {
-        let may_write = || !self.entry_open && !self.loading && self.backlog.is_none();
+        let may_write = || !self.entry_open && self.backlog.is_none();
         let has_removals = self.overlay.has_removals()
             && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= REPLACE_MIN_BYTES);
         let has_idle_rows = self.is_idle() && self.overlay.len() > 0 && self.files.stored_bytes() >= IDLE_MIN_BYTES;
@@ -258,7 +258,7 @@ impl RowEngine {
     }
 
     /// Deletes the old files that a replacement has left behind. Slow.
-    pub fn remove_replaced(path: &Path) -> io::Result<()> {
+    pub(crate) fn remove_replaced(path: &Path) -> io::Result<()> {
         remove(&path.with_extension("dead"))
     }
 }

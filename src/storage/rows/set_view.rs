@@ -14,29 +14,30 @@ impl<'a> RowSet<'a> {
         Self(RowHash::new(reads, collection, encoding == SetEncoding::Hashtable))
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.0.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn contains(&self, member: &[u8]) -> StorageResult<bool> {
+    pub(crate) fn contains(&self, member: &[u8]) -> StorageResult<bool> {
         self.0.contains(member)
     }
 
     /// Visits every member, ordered by name hash.
-    pub fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
+    pub(crate) fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         self.0.for_each(&mut |member, _| visit(member))
     }
 
     /// Runs one step of `SSCAN`; see [`RowHash::scan`].
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
+    pub(crate) fn scan(
+        &self,
+        cursor: ScanCursor,
+        count: usize,
+        visit: &mut VisitMember<'_>,
+    ) -> StorageResult<ScanCursor> {
         self.0.scan(cursor, count, &mut |member, _| visit(member))
     }
 
-    pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         self.0.random(rng, &mut |member, _| {
             visit(member);
             false

@@ -150,7 +150,7 @@ pub(super) trait StoreView: Send {
 }
 
 /// A snapshot of rows that is read in chunks.
-pub trait FrozenRows: Send {
+pub(crate) trait FrozenRows: Send {
     /// Returns the next chunk, or `None` after the last.
     fn next(&mut self) -> StorageResult<Option<Vec<u8>>>;
 }

@@ -218,7 +218,7 @@ impl RowEngine {
             } else if number < old_count as usize {
                 self.overlay.remove(pages.row(number));
             }
-            self.after_write()?;
+            self.entry_open = true;
         }
         Ok(pages)
     }
@@ -233,7 +233,7 @@ impl RowEngine {
             }
             apply(&mut page, (start, piece));
             self.overlay.put(row, page);
-            self.after_write()?;
+            self.entry_open = true;
             (offset, rest) = (offset + piece.len(), after);
         }
         Ok(())

@@ -22,7 +22,7 @@ const RANGE_MIN_ITEMS: u64 = 4096;
 impl RowEngine {
     /// Removes about `limit` rows of deleted data, counting a range deletion as one. Returns roughly that count, or 0
     /// if there was no garbage. Call it periodically between log entries. Replicas need not sweep in step.
-    pub fn sweep(&mut self, limit: usize) -> StorageResult<usize> {
+    pub(crate) fn sweep(&mut self, limit: usize) -> StorageResult<usize> {
         let mut done = 0;
         while done < limit {
             let Some((garbage, value)) = self.first_garbage()? else { break };

@@ -1,4 +1,4 @@
-//! Tests specific to the row engines: garbage, loading, and failing files.
+//! Tests specific to the row engines: garbage, copies, and failing files.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -222,35 +222,6 @@ fn an_emptied_database_leaves_no_row_behind() {
             })
             .unwrap();
         assert_eq!(keys, [b"after"]);
-    }
-}
-
-#[test]
-fn a_load_spills_and_counts_only_when_it_is_complete() {
-    for (name, open) in OPEN {
-        let dir = tempfile::tempdir().unwrap();
-        let load = |engine: &mut RowEngine| {
-            engine.begin_load().unwrap();
-            for n in 0..20_000 {
-                let key = format!("key:{n}");
-                engine.put_object(at(key.as_bytes()), Object::String(vec![b'v'; 100]), None).unwrap();
-                assert!(engine.overlay.len() <= 4_200, "{name}: loading takes little memory");
-            }
-        };
-        let mut engine = open(dir.path()).unwrap();
-        load(&mut engine);
-        drop(engine);
-        assert!(RowEngine::must_rebuild(dir.path()).unwrap());
-        assert!(open(dir.path()).is_err(), "half a snapshot is not opened");
-
-        std::fs::remove_dir_all(dir.path()).unwrap();
-        let mut engine = open(dir.path()).unwrap();
-        load(&mut engine);
-        engine.end_load(42).unwrap();
-        drop(engine);
-        assert!(!RowEngine::must_rebuild(dir.path()).unwrap());
-        let engine = open(dir.path()).unwrap();
-        assert_eq!((engine.applied(), engine.len(Db(0))), (Some(42), 20_000));
     }
 }
 

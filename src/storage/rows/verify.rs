@@ -9,22 +9,22 @@ use crate::storage::StorageResult;
 const ROW_COST_BYTES: usize = 32;
 
 /// A snapshot of an engine's files, for one verification step. Drop it soon: a B+ tree cannot reuse pages meanwhile.
-pub struct FileCheck {
+pub(crate) struct FileCheck {
     files: Box<dyn OrderedStore>,
     _user: Users,
 }
 
-pub struct Verified {
+pub(crate) struct Verified {
     /// The cost of the step: the bytes read, plus `ROW_COST_BYTES` per row.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// The row key at which the next step starts, or `None` after the last row.
-    pub next: Option<Vec<u8>>,
+    pub(crate) next: Option<Vec<u8>>,
 }
 
 impl FileCheck {
     /// Verifies about `bytes_max` bytes of rows, beginning at the row key `start`. The first step passes an empty
     /// `start`, and also verifies the structure of the files.
-    pub fn verify(self, start: &[u8], bytes_max: usize) -> StorageResult<Verified> {
+    pub(crate) fn verify(self, start: &[u8], bytes_max: usize) -> StorageResult<Verified> {
         if start.is_empty() {
             self.files.verify_structure()?;
         }
@@ -47,22 +47,22 @@ impl RowEngine {
     }
 
     /// Takes a snapshot of the files for verification. It excludes the overlay.
-    pub fn check_files(&self) -> StorageResult<FileCheck> {
+    pub(crate) fn check_files(&self) -> StorageResult<FileCheck> {
         Ok(FileCheck { files: self.files.pin()?, _user: self.users.clone() })
     }
 
     /// Returns whether the engine's directory was deleted or emptied. Its open files would still accept writes.
-    pub fn lacks_files(&self) -> bool {
+    pub(crate) fn lacks_files(&self) -> bool {
         std::fs::read_dir(&self.directory)
             .map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |mut files| files.next().is_none())
     }
 
-    pub fn lacks_checksums(&self) -> bool {
+    pub(crate) fn lacks_checksums(&self) -> bool {
         self.files.lacks_checksums()
     }
 
     /// Atomically adds checksums to the next `bytes_max` bytes of rows that lack them.
-    pub fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
+    pub(crate) fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
         self.finish_batch()?;
         self.file_bytes.take();
         self.files.add_checksums(bytes_max)

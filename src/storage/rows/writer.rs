@@ -90,7 +90,6 @@ impl RowEngine {
     pub(super) fn can_start_batch(&self) -> bool {
         matches!(self.writer, Some(Writer(None)))
             && !self.entry_open
-            && !self.loading
             && self.backlog.is_none()
             && self.overlay.removed().is_empty()
             && self.files.growth_bytes() >= ROOM_MIN_BYTES
@@ -117,9 +116,9 @@ impl RowEngine {
     /// again; further entries may be applied in between.
     ///
     /// # Errors
-    /// If the files cannot be written, or a log entry, load or copy is in progress.
-    pub fn sync_up_to(&mut self, index: u64) -> StorageResult<Option<SyncJob>> {
-        if self.entry_open || self.loading {
+    /// If the files cannot be written, or a log entry or a copy is in progress.
+    pub(crate) fn sync_up_to(&mut self, index: u64) -> StorageResult<Option<SyncJob>> {
+        if self.entry_open {
             return Err(interrupted());
         }
         let index = index.min(self.committed);

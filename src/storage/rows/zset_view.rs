@@ -89,29 +89,25 @@ impl<'a> RowZset<'a> {
         Self { reads, head }
     }
 
-    pub fn is_compact(&self) -> bool {
+    pub(crate) fn is_compact(&self) -> bool {
         !self.head.big
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.head.tree.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn score(&self, member: &[u8]) -> StorageResult<Option<f64>> {
+    pub(crate) fn score(&self, member: &[u8]) -> StorageResult<Option<f64>> {
         score_in(&self.reads, self.head.tree.version(), member)
     }
 
-    pub fn rank(&self, member: &[u8]) -> StorageResult<Option<(u64, f64)>> {
+    pub(crate) fn rank(&self, member: &[u8]) -> StorageResult<Option<(u64, f64)>> {
         let Some(score) = self.score(member)? else { return Ok(None) };
         let (rank, found) = self.head.tree.rank(&self.reads, &item(score, member))?;
         if found { Ok(Some((rank, score))) } else { Err(corrupt("a member missing from the score index")) }
     }
 
-    pub fn count_before(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
+    pub(crate) fn count_before(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
         let bound = match edge {
             ZsetEdge::First => return Ok(0),
             ZsetEdge::Last => return Ok(self.len()),
@@ -154,7 +150,7 @@ impl<'a> RowZset<'a> {
     }
 
     /// Visits the members in a range of ranks, in descending order if `reverse` is set.
-    pub fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) -> StorageResult<()> {
+    pub(crate) fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         let mut left = ranks.end.min(self.len()).saturating_sub(ranks.start);
         if left == 0 {
             return Ok(());
@@ -174,7 +170,12 @@ impl<'a> RowZset<'a> {
 
     /// Runs one step of `ZSCAN`. The cursor is the name hash to resume at, plus 1. Members with the same name hash are
     /// visited in the same step. A compact set is visited whole, whatever the cursor.
-    pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
+    pub(crate) fn scan(
+        &self,
+        cursor: ScanCursor,
+        count: usize,
+        visit: &mut VisitMember<'_>,
+    ) -> StorageResult<ScanCursor> {
         if !self.head.big {
             self.walk(0..self.len(), false, visit)?;
             return Ok(ScanCursor::START);
@@ -197,7 +198,7 @@ impl<'a> RowZset<'a> {
     }
 
     /// Visits one member chosen uniformly at random.
-    pub fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) -> StorageResult<()> {
+    pub(crate) fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         let rank = rng.below(self.len());
         self.walk(rank..rank + 1, false, visit)
     }

@@ -7,13 +7,13 @@ use crate::types::{Db, UnixMs};
 impl Store {
     /// Returns false only if no visible hash in the database has an expired field. Reads no rows.
     #[inline]
-    pub fn may_have_due_fields(&self, db: Db, now: UnixMs) -> bool {
+    pub(crate) fn may_have_due_fields(&self, db: Db, now: UnixMs) -> bool {
         self.hash.has_due_fields(db, now)
             || self.lsm.iter().chain(&self.btree).any(|engine| engine.may_have_due_fields(db, now))
     }
 
     /// Returns whether a key is a hash whose fields have all expired.
-    pub fn is_expired_hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
+    pub(crate) fn is_expired_hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match self.engine(at.db, at.key).hash(at, now) {
             Ok(Some(hash)) => hash.is_expired(),
             Ok(None) | Err(StorageError::WrongType) => Ok(false),

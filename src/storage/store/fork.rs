@@ -78,12 +78,12 @@ impl Fork {
     }
 
     /// Records that `db` was flushed in the fork, so that `include` no longer copies its keys from the real store.
-    pub fn note_flush(&mut self, db: Db) {
+    pub(crate) fn note_flush(&mut self, db: Db) {
         self.origins.insert(db, None);
     }
 
     /// Records a SWAPDB in the fork, so that `include` copies further keys from the right real database.
-    pub fn note_swap(&mut self, a: Db, b: Db) {
+    pub(crate) fn note_swap(&mut self, a: Db, b: Db) {
         let swapped = [(a, b), (b, a)].map(|(from, to)| (to, self.origin(from), self.included.remove(&from)));
         for (db, origin, included) in swapped {
             self.origins.insert(db, origin);

@@ -30,14 +30,14 @@ impl Store {
 
     /// Must be called before a key is changed other than through [`Self::engine_mut`].
     #[inline]
-    pub fn note_write(&self, db: Db, key: &[u8]) {
+    pub(crate) fn note_write(&self, db: Db, key: &[u8]) {
         if let Some(observer) = self.observer.get().filter(|_| db == Db(0)) {
             observer.before_write(self, key);
         }
     }
 
     /// Must be called when all keys of a database are about to be replaced, as by a flush, a swap or a snapshot load.
-    pub fn note_replacement(&self, db: Db) {
+    pub(crate) fn note_replacement(&self, db: Db) {
         if db == Db(0) {
             self.note_slots(self.owned());
             self.note_slots(self.arrivals());
@@ -45,7 +45,7 @@ impl Store {
     }
 
     /// Must be called when a migration to this shard begins.
-    pub fn note_arrival(&self, slots: &SlotSet) {
+    pub(crate) fn note_arrival(&self, slots: &SlotSet) {
         self.observer.get().inspect(|observer| observer.slots_arrive(slots));
     }
 

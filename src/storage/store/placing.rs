@@ -27,13 +27,13 @@ pub struct Transfer<'a> {
 const ROW_ENGINES: [EngineKind; 2] = [EngineKind::Lsm, EngineKind::BTree];
 
 impl Store {
-    pub fn placement(&self) -> &Placement {
+    pub(crate) fn placement(&self) -> &Placement {
         &self.placement
     }
 
     /// Starts a change to another list of keyspaces, and opens the engines that it needs. Does nothing if a change is
     /// already in progress.
-    pub fn begin_change(&mut self, to: Arc<KeyspaceRules>) -> StorageResult<()> {
+    pub(crate) fn begin_change(&mut self, to: Arc<KeyspaceRules>) -> StorageResult<()> {
         if self.placement.change().is_some() {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl Store {
     }
 
     /// Adopts a snapshot's placement: opens the engines that it uses, and deletes the files of the others.
-    pub fn adopt_placement(&mut self, placement: Placement) -> StorageResult<()> {
+    pub(crate) fn adopt_placement(&mut self, placement: Placement) -> StorageResult<()> {
         self.placement = placement;
         for kind in ROW_ENGINES {
             if !self.placement.uses(kind) {
@@ -92,7 +92,7 @@ impl Store {
     }
 
     /// Recomputes `ahead_until`. Must be called after opening or installing files that may be ahead of the log.
-    pub fn note_files(&mut self) {
+    pub(crate) fn note_files(&mut self) {
         self.ahead_until = self.engines().filter_map(|(_, engine)| engine.applied()).max().unwrap_or(0);
     }
 

@@ -11,22 +11,22 @@ use crate::types::{Db, UnixMs};
 const BEFORE_ALL_TIME: UnixMs = UnixMs(i64::MIN);
 
 /// An owned copy of a value to move from one engine to another.
-pub struct Moving {
-    pub db: Db,
-    pub key: Vec<u8>,
-    pub from: EngineKind,
-    pub to: EngineKind,
-    pub expires_at: Option<UnixMs>,
+pub(crate) struct Moving {
+    pub(crate) db: Db,
+    pub(crate) key: Vec<u8>,
+    pub(crate) from: EngineKind,
+    pub(crate) to: EngineKind,
+    pub(crate) expires_at: Option<UnixMs>,
     /// The value, as encoded by `Object::encode`.
-    pub object: Vec<u8>,
+    pub(crate) object: Vec<u8>,
 }
 
 /// The values that one log entry moves.
-pub struct Portion {
+pub(crate) struct Portion {
     /// The values of all keys with a position below `until` that are not yet in their engine under the new keyspaces.
-    pub values: Vec<Moving>,
+    pub(crate) values: Vec<Moving>,
     /// The position, in the order of slot and key hash, that the change reaches once these values have moved.
-    pub until: Position,
+    pub(crate) until: Position,
 }
 
 struct Found {
@@ -40,7 +40,7 @@ struct Found {
 impl Store {
     /// Returns the next portion of the change in progress, if there is one. Scans `keys_max` keys per engine and
     /// database, rounded up to whole slots. Copies about `bytes_max` bytes of values; a single value may exceed that.
-    pub fn next_portion(&self, keys_max: usize, bytes_max: usize) -> StorageResult<Option<Portion>> {
+    pub(crate) fn next_portion(&self, keys_max: usize, bytes_max: usize) -> StorageResult<Option<Portion>> {
         let Some((_, reached)) = self.placement.change() else { return Ok(None) };
         let mut until = POSITION_COUNT;
         let mut found = Vec::new();

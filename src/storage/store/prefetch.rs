@@ -12,7 +12,7 @@ impl Store {
     }
 
     /// Returns the first disk read that a lookup needs, if any. Never waits for the disk itself.
-    pub fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
+    pub(crate) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         self.row_engine_of(at)?.missing_rows(at, part)
     }
 
@@ -23,18 +23,18 @@ impl Store {
     }
 
     /// Returns whether a lookup needs no disk read, and its rows are small in total.
-    pub fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
+    pub(crate) fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
         self.row_engine_of(at).is_none_or(|engine| engine.reads_quickly(at, part))
     }
 
     /// Returns whether [`commit`](Self::commit) may read or write files.
-    pub fn commit_uses_files(&self) -> bool {
+    pub(crate) fn commit_uses_files(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(|engine| engine.has_garbage() || engine.is_overlay_large())
     }
 
     /// Returns whether the caller should pause before the next entry, because writes outpace the B+ tree's commits.
     /// Each true result asks for one pause, so call again after pausing.
-    pub fn asks_for_pause(&self) -> bool {
+    pub(crate) fn asks_for_pause(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::asks_for_pause)
     }
 

@@ -25,7 +25,7 @@ impl Store {
 
     /// Closes the savepoint, if any, and keeps its writes.
     #[inline]
-    pub fn release_savepoint(&mut self) {
+    pub(crate) fn release_savepoint(&mut self) {
         if self.hash.has_savepoint() {
             self.hash.release_savepoint();
             self.row_engines().for_each(|engine| engine.set_savepoint(false));

@@ -23,7 +23,7 @@ const VERSION: u8 = 1;
 const WHAT: &str = "chunk of slots";
 
 /// Calls its argument with the store, under the read lock.
-pub type WithStore<'a> = dyn Fn(&mut dyn FnMut(&Store)) + 'a;
+pub(crate) type WithStore<'a> = dyn Fn(&mut dyn FnMut(&Store)) + 'a;
 
 /// A snapshot of the keys of some slots, including hidden and expired ones. It may be dropped before it is fully read.
 pub struct SlotImage {
@@ -36,7 +36,7 @@ pub struct SlotImage {
 
 impl SlotImage {
     /// Returns whether the image keeps a B+ tree from reusing pages.
-    pub fn pins_pages(&self) -> bool {
+    pub(crate) fn pins_pages(&self) -> bool {
         self.rows.iter().any(|(kind, _)| *kind == EngineKind::BTree)
     }
 

@@ -76,7 +76,7 @@ impl Store {
 
     /// Unlocks the `freed` slots, which have lost their last lock, then locks the `taken` ones, which have got their
     /// first. `oldest` is the time of the oldest remaining lock.
-    pub fn set_locked(&mut self, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
+    pub(crate) fn set_locked(&mut self, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
         let slots = &mut self.slots;
         for &slot in freed {
             slots.locked.remove(slot);
@@ -100,33 +100,33 @@ impl Store {
     }
 
     #[inline]
-    pub fn serves_all(&self) -> bool {
+    pub(crate) fn serves_all(&self) -> bool {
         self.slots.serves_all
     }
 
     /// Returns the slots that are owned and not locked.
-    pub fn served(&self) -> &SlotSet {
+    pub(crate) fn served(&self) -> &SlotSet {
         &self.slots.served
     }
 
     #[inline]
-    pub fn has_locks(&self) -> bool {
+    pub(crate) fn has_locks(&self) -> bool {
         self.slots.locked_count > 0
     }
 
     /// Returns the time up to which expired keys may be swept. A transaction executes at the time of its locks, so it
     /// may still read keys that expired later.
     #[inline]
-    pub fn sweep_limit(&self, now: UnixMs) -> UnixMs {
+    pub(crate) fn sweep_limit(&self, now: UnixMs) -> UnixMs {
         self.slots.locked_since.map_or(now, |since| since.min(now))
     }
 
-    pub fn set_has_arrivals(&mut self, has_arrivals: bool) {
+    pub(crate) fn set_has_arrivals(&mut self, has_arrivals: bool) {
         self.slots.has_arrivals = has_arrivals;
     }
 
     /// Sets the hidden slots that are migrating to this shard. Must be called after [`Self::set_slots`].
-    pub fn set_arrivals(&mut self, arrivals: SlotSet) {
+    pub(crate) fn set_arrivals(&mut self, arrivals: SlotSet) {
         let ended = self.slots.arrivals.difference(&arrivals);
         self.note_ownership(&SlotSet::new(), &ended.difference(self.owned()));
         self.set_has_arrivals(!arrivals.is_empty());
@@ -134,7 +134,7 @@ impl Store {
         self.note_loaded(&ended, Vec::new());
     }
 
-    pub fn arrivals(&self) -> &SlotSet {
+    pub(crate) fn arrivals(&self) -> &SlotSet {
         &self.slots.arrivals
     }
 
@@ -147,16 +147,16 @@ impl Store {
     }
 
     /// Returns whether any hidden slots are migrating to this shard. A flush must not remove their keys.
-    pub fn has_arrivals(&self) -> bool {
+    pub(crate) fn has_arrivals(&self) -> bool {
         self.slots.has_arrivals
     }
 
-    pub fn join_cluster(&mut self) {
+    pub(crate) fn join_cluster(&mut self) {
         self.slots.is_in_cluster = true;
     }
 
     /// In a cluster, each slot has one owner. On a standalone server, every shard owns all slots.
-    pub fn is_in_cluster(&self) -> bool {
+    pub(crate) fn is_in_cluster(&self) -> bool {
         self.slots.is_in_cluster
     }
 
@@ -165,18 +165,18 @@ impl Store {
     }
 
     /// Returns the slots that the shard does not own but that may have keys.
-    pub fn hidden(&self) -> &SlotSet {
+    pub(crate) fn hidden(&self) -> &SlotSet {
         &self.slots.hidden
     }
 
     #[inline]
-    pub fn owns(&self, slot: Slot) -> bool {
+    pub(crate) fn owns(&self, slot: Slot) -> bool {
         self.slots.owned.contains(slot)
     }
 
     /// Returns whether the shard owns every slot, as on a standalone server.
     #[inline]
-    pub fn owns_all(&self) -> bool {
+    pub(crate) fn owns_all(&self) -> bool {
         self.slots.owns_all
     }
 
@@ -194,35 +194,35 @@ impl Store {
     ///
     /// The bytes are an estimate. So is the key count of a row engine that has not scanned the slot since it was
     /// opened.
-    pub fn slot_usage(&self, slot: Slot) -> SlotUsage {
+    pub(crate) fn slot_usage(&self, slot: Slot) -> SlotUsage {
         let held = if self.owns(slot) || self.hidden().contains(slot) { self.slots.held } else { 0 };
         self.rows().map(|engine| engine.slot_usage(slot, held)).chain([self.hash.slot_usage(slot)]).sum()
     }
 
     /// Estimates a slot's bytes in the row engines from a sample of its keys. Reads from disk.
-    pub fn sample_slot_row_bytes(&self, slot: Slot) -> StorageResult<u64> {
+    pub(crate) fn sample_slot_row_bytes(&self, slot: Slot) -> StorageResult<u64> {
         self.rows().map(|engine| engine.sample_slot_bytes(slot)).sum()
     }
 
-    pub fn slot_memory_bytes(&self, slot: Slot) -> u64 {
+    pub(crate) fn slot_memory_bytes(&self, slot: Slot) -> u64 {
         self.hash.slot_usage(slot).bytes
     }
 
     /// Returns the exact number of keys in some slots of a database, including hidden ones. A row engine has to scan
     /// each slot once after it is opened, and omits slots that it cannot read.
-    pub fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {
+    pub(crate) fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {
         self.hash.keys_in_slots(db, slots) + self.rows().map(|engine| engine.keys_in_slots(db, slots)).sum::<u64>()
     }
 
     /// Returns whether any database has a key in these slots, even a hidden one. Reads at most one key.
-    pub fn has_keys_in(&self, slots: &SlotSet) -> StorageResult<bool> {
+    pub(crate) fn has_keys_in(&self, slots: &SlotSet) -> StorageResult<bool> {
         self.rows().try_fold(self.hash.has_keys_in(slots), |any, engine| Ok(any || engine.has_keys_in(slots)?))
     }
 
     /// Removes up to `limit` keys of some slots from each engine, within a log entry. Covers the database `db` or all,
     /// including hidden and expired keys. Returns how many were removed. Skips engines whose files already include the
     /// entry, so the result may differ during replay.
-    pub fn clear_slots(&mut self, slots: &SlotSet, db: Option<Db>, limit: usize) -> StorageResult<usize> {
+    pub(crate) fn clear_slots(&mut self, slots: &SlotSet, db: Option<Db>, limit: usize) -> StorageResult<usize> {
         self.is_changing = true;
         if db.is_none_or(|db| db == Db(0)) {
             self.note_slots(&slots.intersection(self.owned()));

@@ -11,11 +11,11 @@ use crate::types::SlotSet;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
     /// The size of a snapshot taken now.
-    pub snapshot_bytes: u64,
+    pub(crate) snapshot_bytes: u64,
     /// Rows in memory, which taking a snapshot would flush to the engines' files.
-    pub unwritten_bytes: u64,
+    pub(crate) unwritten_bytes: u64,
     /// Free pages inside the engines' files.
-    pub reusable_bytes: u64,
+    pub(crate) reusable_bytes: u64,
     /// The store has no keys, not even hidden ones.
     pub is_empty: bool,
 }
@@ -34,48 +34,48 @@ impl Store {
     }
 
     /// Returns the directories of both row engines, whether or not they exist.
-    pub fn row_directories(&self) -> [PathBuf; 2] {
+    pub(crate) fn row_directories(&self) -> [PathBuf; 2] {
         [EngineKind::Lsm, EngineKind::BTree].map(|kind| self.files.0.join(kind.name()))
     }
 
     /// Returns whether a row engine has large files but no keys.
-    pub fn has_hollow_files(&self) -> bool {
+    pub(crate) fn has_hollow_files(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::is_large_without_keys)
     }
 
     /// Returns the approximate size of all data, in memory and in files. Unlike [`Self::footprint`], visits no slots.
-    pub fn data_bytes(&self) -> u64 {
+    pub(crate) fn data_bytes(&self) -> u64 {
         self.hash.usage().memory_bytes + self.lsm.iter().chain(&self.btree).map(RowEngine::row_bytes).sum::<u64>()
     }
 
     /// Returns the part of [`Self::data_bytes`] that the row engines have only in memory.
-    pub fn unwritten_bytes(&self) -> u64 {
+    pub(crate) fn unwritten_bytes(&self) -> u64 {
         self.lsm.iter().chain(&self.btree).map(RowEngine::unwritten_bytes).sum()
     }
 
-    pub fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
+    pub(crate) fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
         self.btree.as_ref().is_some_and(|engine| engine.is_due_for_shrinking(room_bytes))
     }
 
     /// Starts a background copy of a sparse B+ tree file if it fits into `room_bytes`, or replaces the file with a
     /// finished copy. Must be called between log entries. Fails like [`Self::shrink_files`].
-    pub fn advance_shrinking(&mut self, room_bytes: u64) -> StorageResult<()> {
+    pub(crate) fn advance_shrinking(&mut self, room_bytes: u64) -> StorageResult<()> {
         self.replace_files(EngineKind::BTree, |engine, options| engine.advance_shrinking(options, room_bytes))
     }
 
-    pub fn has_waiting_batch(&self) -> bool {
+    pub(crate) fn has_waiting_batch(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
     /// Completes the B+ tree's finished background write, and starts writing each engine's buffered rows if a write is
     /// due. Must be called between log entries. Fails like [`Self::commit`].
-    pub fn advance_batches(&mut self) -> StorageResult<()> {
+    pub(crate) fn advance_batches(&mut self) -> StorageResult<()> {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
 
     /// Returns a job that measures the LSM engine's recent deletions for [`Self::has_dead_ranges`]. Must be called
     /// periodically: an engine that commits nothing between two calls counts as idle.
-    pub fn estimation_job(&self) -> Option<SyncJob> {
+    pub(crate) fn estimation_job(&self) -> Option<SyncJob> {
         self.lsm.iter().chain(&self.btree).for_each(RowEngine::start_period);
         self.lsm.as_ref()?.estimation_job()
     }
@@ -107,12 +107,12 @@ impl Store {
         self.row_engine_of(at).is_none_or(|engine| engine.removes_in_bounded_memory(at))
     }
 
-    pub fn has_dead_ranges(&self) -> bool {
+    pub(crate) fn has_dead_ranges(&self) -> bool {
         self.lsm.as_ref().is_some_and(RowEngine::has_dead_ranges)
     }
 
     /// Returns a job that compacts deleted ranges out of the LSM engine's files. Must be called between log entries.
-    pub fn prepare_compaction(&mut self) -> StorageResult<Option<SyncJob>> {
+    pub(crate) fn prepare_compaction(&mut self) -> StorageResult<Option<SyncJob>> {
         self.lsm.as_mut().map(RowEngine::prepare_compaction).transpose()
     }
 
@@ -122,7 +122,7 @@ impl Store {
     ///
     /// # Errors
     /// If an engine was closed and cannot be reopened. The store must not be used afterwards.
-    pub fn shrink_files(&mut self, room_bytes: u64) -> StorageResult<()> {
+    pub(crate) fn shrink_files(&mut self, room_bytes: u64) -> StorageResult<()> {
         [EngineKind::Lsm, EngineKind::BTree].into_iter().try_for_each(|kind| {
             self.replace_files(kind, |engine, options| engine.write_replacement(options, room_bytes))
         })
@@ -130,7 +130,7 @@ impl Store {
 
     /// Fails if a failed file replacement left an engine closed. No entry may be applied then, nor a snapshot taken.
     #[inline]
-    pub fn check_open(&self) -> StorageResult<()> {
+    pub(crate) fn check_open(&self) -> StorageResult<()> {
         if self.lacks_engine { Err(std::io::Error::other("an engine could not be reopened").into()) } else { Ok(()) }
     }
 

@@ -10,7 +10,7 @@ impl Store {
     }
 
     /// Takes a snapshot of an engine's files for verification. Returns `None` if the engine has no files.
-    pub fn check_files(&self, kind: EngineKind) -> StorageResult<Option<FileCheck>> {
+    pub(crate) fn check_files(&self, kind: EngineKind) -> StorageResult<Option<FileCheck>> {
         let engine = match kind {
             EngineKind::Hash => None,
             EngineKind::Lsm => self.lsm.as_ref(),
@@ -19,16 +19,16 @@ impl Store {
         engine.map(RowEngine::check_files).transpose()
     }
 
-    pub fn lacks_files(&self) -> bool {
+    pub(crate) fn lacks_files(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::lacks_files)
     }
 
-    pub fn lacks_checksums(&self) -> bool {
+    pub(crate) fn lacks_checksums(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::lacks_checksums)
     }
 
     /// See [`RowEngine::add_checksums`].
-    pub fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
+    pub(crate) fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
         self.btree.as_mut().map_or(Ok(()), |engine| engine.add_checksums(bytes_max))
     }
 }

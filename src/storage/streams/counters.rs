@@ -26,7 +26,7 @@ impl StreamHead {
     }
 
     /// Returns how many entries were added up to and including `id`, or `None` if that is unknown.
-    pub fn added_up_to(&self, id: StreamId) -> Option<u64> {
+    pub(crate) fn added_up_to(&self, id: StreamId) -> Option<u64> {
         if self.added == 0 {
             return Some(0);
         }
@@ -51,7 +51,7 @@ impl StreamHead {
 
 impl GroupHead {
     /// Returns the number of entries yet to be delivered, or `None` if it is unknown.
-    pub fn lag(&self, stream: &StreamHead, level: Level) -> Option<i64> {
+    pub(crate) fn lag(&self, stream: &StreamHead, level: Level) -> Option<i64> {
         if stream.added == 0 {
             return Some(0);
         }
@@ -67,7 +67,7 @@ impl GroupHead {
     }
 
     /// Advances the last delivered ID and `entries_read` for a delivered entry.
-    pub fn deliver(&mut self, stream: &StreamHead, id: StreamId, level: Level) {
+    pub(crate) fn deliver(&mut self, stream: &StreamHead, id: StreamId, level: Level) {
         if id <= self.last {
             return;
         }

@@ -62,44 +62,44 @@ pub struct StreamEntry {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamGroup {
-    pub name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
     /// The last delivered ID.
-    pub last_id: StreamId,
+    pub(crate) last_id: StreamId,
     /// Number of entries read up to `last_id`, if known.
-    pub entries_read: Option<u64>,
-    pub consumers: Vec<StreamConsumer>,
+    pub(crate) entries_read: Option<u64>,
+    pub(crate) consumers: Vec<StreamConsumer>,
     /// Pending entries that have an owning consumer, sorted by ID.
-    pub pending: Vec<StreamPending>,
+    pub(crate) pending: Vec<StreamPending>,
     /// Pending entries without an owner, in the order in which XNACK released them.
-    pub released: Vec<StreamReleased>,
+    pub(crate) released: Vec<StreamReleased>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StreamConsumer {
-    pub name: Vec<u8>,
+pub(crate) struct StreamConsumer {
+    pub(crate) name: Vec<u8>,
     /// Time of the last attempted read or claim.
-    pub seen_at: UnixMs,
+    pub(crate) seen_at: UnixMs,
     /// Time of the last successful read or claim.
-    pub active_at: Option<UnixMs>,
+    pub(crate) active_at: Option<UnixMs>,
 }
 
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StreamPending {
+pub(crate) struct StreamPending {
     /// The entry may have been deleted since.
-    pub id: StreamId,
+    pub(crate) id: StreamId,
     /// The owner, as an index into the group's `consumers`.
-    pub consumer: usize,
+    pub(crate) consumer: usize,
     /// Time of the last delivery.
-    pub delivered_at: UnixMs,
-    pub deliveries: u64,
+    pub(crate) delivered_at: UnixMs,
+    pub(crate) deliveries: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StreamReleased {
+pub(crate) struct StreamReleased {
     /// The entry may have been deleted since.
-    pub id: StreamId,
-    pub deliveries: u64,
+    pub(crate) id: StreamId,
+    pub(crate) deliveries: u64,
 }
 
 impl StreamEntry {
@@ -133,7 +133,7 @@ impl StreamNode {
 
 impl StreamObject {
     /// Converts the times of consumers and deliveries. Zero and negative times are placeholders, and stay.
-    pub fn convert_times(&mut self, convert: &dyn Fn(UnixMs) -> UnixMs) {
+    pub(crate) fn convert_times(&mut self, convert: &dyn Fn(UnixMs) -> UnixMs) {
         for group in &mut self.groups {
             let consumers = group.consumers.iter_mut();
             let of_consumers = consumers.flat_map(|it| std::iter::once(&mut it.seen_at).chain(&mut it.active_at));
@@ -151,7 +151,7 @@ impl StreamObject {
     }
 
     /// Returns the first entry's ID, or `0-0` if the stream is empty.
-    pub fn first_id(&self) -> StreamId {
+    pub(crate) fn first_id(&self) -> StreamId {
         self.nodes.first().and_then(|node| node.entries.first()).map_or(StreamId::MIN, |entry| entry.id)
     }
 

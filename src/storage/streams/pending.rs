@@ -44,7 +44,7 @@ impl Pending {
     }
 
     /// Returns the time since the last delivery, or `None` if the entry was released.
-    pub fn idle_ms(&self, now: UnixMs) -> Option<i64> {
+    pub(crate) fn idle_ms(&self, now: UnixMs) -> Option<i64> {
         self.consumer().map(|_| now.0.saturating_sub(self.delivered_at().0))
     }
 }

@@ -98,7 +98,7 @@ pub struct ProducerTable {
     /// Number of messages ever recorded.
     pub added: u64,
     /// Number of duplicates ever detected.
-    pub duplicates: u64,
+    pub(crate) duplicates: u64,
     producers: u64,
     messages: u64,
     /// A lower bound for the entry ID of every producer's first message. Scans start here, to skip LSM tombstones.
@@ -178,7 +178,7 @@ impl ProducerTable {
         Ok(found)
     }
 
-    pub fn count_duplicate(mut self, stream: &mut dyn StreamEdit) {
+    pub(crate) fn count_duplicate(mut self, stream: &mut dyn StreamEdit) {
         self.duplicates = self.duplicates.saturating_add(1);
         self.write(&mut |key, value| stream.set_producer_row(key, value));
     }

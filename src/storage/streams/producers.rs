@@ -15,8 +15,8 @@ pub struct ProducerLimits {
 }
 
 impl ProducerLimits {
-    pub const DURATIONS_S: RangeInclusive<u64> = 1..=86_400;
-    pub const SIZES: RangeInclusive<u64> = 1..=10_000;
+    pub(crate) const DURATIONS_S: RangeInclusive<u64> = 1..=86_400;
+    pub(crate) const SIZES: RangeInclusive<u64> = 1..=10_000;
 }
 
 impl Default for ProducerLimits {
@@ -29,21 +29,21 @@ impl Default for ProducerLimits {
 /// An engine-independent copy of a stream's idempotent producers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
-    pub limits: ProducerLimits,
+    pub(crate) limits: ProducerLimits,
     /// Number of messages ever recorded.
-    pub added: u64,
+    pub(crate) added: u64,
     /// Number of duplicates ever detected.
-    pub duplicates: u64,
+    pub(crate) duplicates: u64,
     /// Sorted by name.
-    pub list: Vec<Producer>,
+    pub(crate) list: Vec<Producer>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Producer {
+pub(crate) struct Producer {
     /// The producer ID.
-    pub name: Vec<u8>,
+    pub(crate) name: Vec<u8>,
     /// At least one message, oldest first. Some may have expired.
-    pub messages: Vec<Message>,
+    pub(crate) messages: Vec<Message>,
 }
 
 /// A message that was added to the stream, recorded to detect duplicates.
@@ -57,7 +57,7 @@ pub struct Message {
 
 impl Producers {
     /// Checks the invariants that engines rely on. The error describes the first violation.
-    pub fn check(&self) -> Result<(), &'static str> {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
         let ProducerLimits { duration_s, max_size } = self.limits;
         if !ProducerLimits::DURATIONS_S.contains(&duration_s) || !ProducerLimits::SIZES.contains(&max_size) {
             return Err("a limit for idempotent producers is out of range");

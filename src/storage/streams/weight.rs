@@ -15,7 +15,7 @@ const NODE_BYTES: u64 = 7;
 /// Longer strings are never encoded as integers.
 const NUMBER_MAX_BYTES: usize = 20;
 /// Maximum size of a node or an entry, regardless of the settings.
-pub const NODE_MAX_BYTES: u64 = 1 << 30;
+pub(crate) const NODE_MAX_BYTES: u64 = 1 << 30;
 
 /// Returns the size of the length that follows an element.
 fn trailer(bytes: u64) -> u64 {
@@ -41,7 +41,7 @@ fn integer(value: i64) -> u64 {
 }
 
 /// Returns the encoded size of a listpack element.
-pub fn element_bytes(bytes: &[u8]) -> u64 {
+pub(crate) fn element_bytes(bytes: &[u8]) -> u64 {
     if bytes.len() <= NUMBER_MAX_BYTES
         && let Some(number) = parse_i64(bytes)
     {
@@ -57,13 +57,13 @@ pub fn element_bytes(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the weight of an empty node with these field names.
-pub fn empty_node<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]>) -> u64 {
+pub(crate) fn empty_node<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]>) -> u64 {
     NODE_BYTES + integer(fields.len() as i64) + fields.map(element_bytes).sum::<u64>() + integer(0)
 }
 
 /// Returns an entry's size in a listpack. `fields` alternates fields and values. `same_fields` means that the entry has
 /// the same field names as the node's first entry.
-pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool) -> u64 {
+pub(crate) fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool) -> u64 {
     let pairs = (fields.len() / 2) as i64;
     let delta = |to: u64, from: u64| integer(to.wrapping_sub(from).cast_signed());
     let fixed = integer(0) + delta(id.ms, master.ms) + delta(id.seq, master.seq);
@@ -75,7 +75,7 @@ pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool
 }
 
 /// Returns whether an entry must start a new node. `bytes` is the total length of its fields and values.
-pub fn is_full(node: &NodeMark, bytes: u64, settings: &EncodingSettings) -> bool {
+pub(crate) fn is_full(node: &NodeMark, bytes: u64, settings: &EncodingSettings) -> bool {
     let max_bytes = match settings.stream_node_max_bytes as u64 {
         0 => NODE_MAX_BYTES,
         max => max.min(NODE_MAX_BYTES),
@@ -86,7 +86,7 @@ pub fn is_full(node: &NodeMark, bytes: u64, settings: &EncodingSettings) -> bool
 }
 
 /// Converts a weight to its stored `u32` form, saturating.
-pub fn kept(weight: u64) -> u32 {
+pub(crate) fn kept(weight: u64) -> u32 {
     u32::try_from(weight).unwrap_or(u32::MAX)
 }
 

@@ -1,7 +1,7 @@
 //! `BITFIELD`: integers of 1 to 64 bits at any bit offset of a string.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FieldType {
+pub(crate) struct FieldType {
     /// Whether the field is signed (two's complement).
     signed: bool,
     /// 1 to 64, or at most 63 if unsigned, so that every value fits an `i64`.
@@ -9,7 +9,7 @@ pub struct FieldType {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overflow {
+pub(crate) enum Overflow {
     /// Keep the low bits.
     Wrap,
     /// Clamp to the field's range.
@@ -20,13 +20,13 @@ pub enum Overflow {
 
 impl FieldType {
     /// Returns `None` if `bits` is out of range.
-    pub fn new(signed: bool, bits: i64) -> Option<Self> {
+    pub(crate) fn new(signed: bool, bits: i64) -> Option<Self> {
         let max = if signed { 64 } else { 63 };
         let bits = u32::try_from(bits).ok().filter(|bits| (1..=max).contains(bits))?;
         Some(Self { signed, bits })
     }
 
-    pub fn bits(self) -> u64 {
+    pub(crate) fn bits(self) -> u64 {
         u64::from(self.bits)
     }
 
@@ -40,7 +40,7 @@ impl FieldType {
     }
 
     /// Reads the field at a bit offset. Bits past the end of the string are zero.
-    pub fn get(self, bytes: &[u8], offset: u64) -> i64 {
+    pub(crate) fn get(self, bytes: &[u8], offset: u64) -> i64 {
         // A field spans at most nine bytes.
         let start = usize::try_from(offset / 8).unwrap_or(usize::MAX);
         let mut window = [0; 16];
@@ -55,7 +55,7 @@ impl FieldType {
     }
 
     /// Writes the field at a bit offset. Panics if the string ends before the field does.
-    pub fn set(self, bytes: &mut [u8], offset: u64, value: i64) {
+    pub(crate) fn set(self, bytes: &mut [u8], offset: u64, value: i64) {
         let start = usize::try_from(offset / 8).expect("the field lies in the string");
         let end = usize::try_from((offset + self.bits()).div_ceil(8)).expect("the field lies in the string");
         let mut window = [0; 16];
@@ -69,13 +69,13 @@ impl FieldType {
     }
 
     /// Adds an increment and applies `overflow`. Returns `None` if the sum overflows under `Fail`.
-    pub fn add(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
+    pub(crate) fn add(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
         self.fit(i128::from(value) + i128::from(increment), overflow)
     }
 
     /// Applies `overflow` to a value that is being set. Returns `None` if it overflows under `Fail`. As in Redis, an
     /// unsigned field treats a negative number as a very large one.
-    pub fn fit_new(self, value: i64, overflow: Overflow) -> Option<i64> {
+    pub(crate) fn fit_new(self, value: i64, overflow: Overflow) -> Option<i64> {
         let value = if self.signed { i128::from(value) } else { i128::from(value.cast_unsigned()) };
         self.fit(value, overflow)
     }

@@ -22,9 +22,9 @@ mod valkey;
 
 use std::ops::RangeInclusive;
 
-pub use probe::{ItemHash, Probe};
+pub(crate) use probe::{ItemHash, Probe};
 use sizing::{PAGE_MAX_BYTES, Shape};
-pub use valkey::{VALKEY_RDB, ValkeyLayout};
+pub(crate) use valkey::{VALKEY_RDB, ValkeyLayout};
 
 use super::extension::{Extension, ExtensionId, Identity, Malformed};
 use crate::codec::{DecodeError, Reader};
@@ -32,9 +32,9 @@ use crate::codec::{DecodeError, Reader};
 const VERSION: u8 = 1;
 const VALKEY_VERSION: u8 = 2;
 /// Valid initial capacities, as in Redis.
-pub const CAPACITIES: RangeInclusive<u64> = 1..=1 << 30;
+pub(crate) const CAPACITIES: RangeInclusive<u64> = 1..=1 << 30;
 /// Valid expansion rates, as in Redis. 0 means that the filter does not scale.
-pub const EXPANSIONS: RangeInclusive<u64> = 0..=1 << 15;
+pub(crate) const EXPANSIONS: RangeInclusive<u64> = 0..=1 << 15;
 /// kvorum's layout clamps error rates to this range. The maximum is Redis's; the minimum follows from the 128-bit hash.
 const ERROR_RATES: RangeInclusive<f64> = 1e-24..=0.25;
 /// Limits a filter to about 16 GiB.
@@ -141,7 +141,7 @@ impl Filter {
     }
 
     /// Returns an item's probes for each sub-filter, newest first.
-    pub fn probes(&self, item: ItemHash) -> impl Iterator<Item = impl Iterator<Item = Probe>> {
+    pub(crate) fn probes(&self, item: ItemHash) -> impl Iterator<Item = impl Iterator<Item = Probe>> {
         self.sub_filters.iter().rev().map(move |it| Probe::all(item, it.first_page, it.shape))
     }
 
@@ -165,21 +165,21 @@ impl Filter {
     }
 
     /// Returns the expansion rate, or `None` if the filter does not scale.
-    pub fn expansion(&self) -> Option<u64> {
+    pub(crate) fn expansion(&self) -> Option<u64> {
         (self.expansion > 0).then_some(self.expansion.into())
     }
 
-    pub fn sub_filter_count(&self) -> u64 {
+    pub(crate) fn sub_filter_count(&self) -> u64 {
         self.sub_filters.len() as u64
     }
 
     /// Returns the number of pages, including those never written.
-    pub fn page_count(&self) -> u32 {
+    pub(crate) fn page_count(&self) -> u32 {
         self.sub_filters.last().map_or(0, |it| it.first_page + it.shape.pages)
     }
 
     /// Returns the filter's size once all pages have been written.
-    pub fn full_bytes(&self) -> u64 {
+    pub(crate) fn full_bytes(&self) -> u64 {
         self.memory_bytes() as u64 + self.sub_filters.iter().map(|it| it.shape.bytes()).sum::<u64>()
     }
 

@@ -69,7 +69,7 @@ impl Probe {
         bits.map(|bit| (bit as usize / 8, 1 << (bit % 8)))
     }
 
-    pub fn is_in(&self, page: &[u8]) -> bool {
+    pub(crate) fn is_in(&self, page: &[u8]) -> bool {
         self.bits().all(|(offset, mask)| page.get(offset).is_some_and(|byte| byte & mask != 0))
     }
 

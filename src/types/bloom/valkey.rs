@@ -18,7 +18,7 @@ use crate::codec::Reader;
 use crate::types::extension::{RdbField, RdbFields};
 
 /// Valkey's module type name and encoding version in RDB.
-pub const VALKEY_RDB: (&str, u16) = ("bloomfltr", 1);
+pub(crate) const VALKEY_RDB: (&str, u16) = ("bloomfltr", 1);
 /// Limits a filter to 1 GiB, because DUMP must write all bits, including those of unwritten pages.
 pub(super) const PAGES_MAX: u32 = (1 << 30) / PAGE_MAX_BYTES as u32;
 /// Upper limit for the bits that one item sets. Even the smallest `f64` error rate needs fewer.
@@ -31,14 +31,14 @@ type Page = (u32, Vec<u8>);
 #[derive(Clone, Copy, Debug)]
 pub struct ValkeyLayout {
     /// The keys of two SipHash-1-3 functions.
-    pub seed: [u8; 32],
+    pub(crate) seed: [u8; 32],
     /// The ratio of the error rates of consecutive sub-filters.
-    pub tightening: f64,
+    pub(crate) tightening: f64,
 }
 
 impl ValkeyLayout {
     /// Supplies the other value when BF.INSERT has only one of SEED and TIGHTENING.
-    pub const DEFAULT: Self = Self { seed: *b"kvorum: the default seed of bits", tightening: 0.5 };
+    pub(crate) const DEFAULT: Self = Self { seed: *b"kvorum: the default seed of bits", tightening: 0.5 };
 
     pub(super) fn hash(&self, item: &[u8]) -> ItemHash {
         let half = |key| {
@@ -80,12 +80,12 @@ fn double(fields: &mut RdbFields<'_, '_>) -> Option<f64> {
 
 impl Filter {
     /// Returns whether the filter uses Valkey's layout, so that Valkey can load it.
-    pub fn has_valkey_layout(&self) -> bool {
+    pub(crate) fn has_valkey_layout(&self) -> bool {
         self.valkey.is_some()
     }
 
     /// Reads a filter and its pages from RDB fields. Returns `None` if it is malformed or exceeds a limit.
-    pub fn from_valkey(fields: &mut RdbFields<'_, '_>) -> Option<(Self, Vec<Page>)> {
+    pub(crate) fn from_valkey(fields: &mut RdbFields<'_, '_>) -> Option<(Self, Vec<Page>)> {
         let (count, expansion) = (integer(fields)?, integer(fields)?.try_into().ok()?);
         let (error_rate, tightening, _is_seed_random) = (double(fields)?, double(fields)?, integer(fields)?);
         let mut filter = Self { error_rate, expansion, items: 0, sub_filters: Vec::new(), valkey: None };
@@ -113,7 +113,7 @@ impl Filter {
     }
 
     /// Returns the filter's RDB fields, or `None` if it has kvorum's layout. `pages` must be in ascending order.
-    pub fn to_valkey(&self, pages: &[Page]) -> Option<Vec<RdbField<'static>>> {
+    pub(crate) fn to_valkey(&self, pages: &[Page]) -> Option<Vec<RdbField<'static>>> {
         use RdbField::{Double, Integer};
         let (layout, mut pages) = (self.valkey.as_ref()?, pages.iter().peekable());
         let mut fields = vec![Integer(self.sub_filter_count()), Integer(self.expansion.into())];

@@ -7,11 +7,11 @@ const BOXES_ACROSS_MAX: u32 = 3;
 
 /// A polygon's vertices. The last one is connected to the first.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Polygon(pub Vec<Point>);
+pub(crate) struct Polygon(pub Vec<Point>);
 
 impl Polygon {
     /// Returns the 3D mean of the vertices, projected onto the surface. Distances are measured from this point.
-    pub fn center(&self) -> Point {
+    pub(crate) fn center(&self) -> Point {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for vertex in &self.0 {
             let (longitude, latitude) = (radians(vertex.longitude), radians(vertex.latitude));
@@ -23,7 +23,7 @@ impl Polygon {
     }
 
     /// Returns whether the point is inside: a ray from it to the east crosses an odd number of edges.
-    pub fn contains(&self, point: Point) -> bool {
+    pub(crate) fn contains(&self, point: Point) -> bool {
         let is_crossed = |(from, to): &(&Point, &Point)| {
             let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);
             (from.latitude > point.latitude) != (to.latitude > point.latitude)
@@ -33,7 +33,7 @@ impl Polygon {
     }
 
     /// Returns distinct boxes that together cover the polygon.
-    pub fn boxes(&self) -> Vec<GeoBox> {
+    pub(crate) fn boxes(&self) -> Vec<GeoBox> {
         let span = |max: f64, of: fn(&Point) -> f64| {
             let cells = self.0.iter().map(|vertex| Degrees::symmetric(max).fixed_point(of(vertex), STEPS));
             (cells.clone().min().unwrap_or(0), cells.max().unwrap_or(0))

@@ -9,7 +9,7 @@ const ELEMENTS: u64 = 200_000;
 const ERROR_MAX: f64 = 5.0 * 0.008_125;
 
 /// Runs all checks. The error describes the first one that fails.
-pub fn selftest() -> Result<(), String> {
+pub(crate) fn selftest() -> Result<(), String> {
     registers()?;
     estimates()
 }

@@ -4,7 +4,7 @@
 const FLOAT_DIGITS_MAX: usize = 17;
 
 /// Returns the first number in `text` that would read back with another value.
-pub fn rounded_number(text: &[u8]) -> Option<&str> {
+pub(crate) fn rounded_number(text: &[u8]) -> Option<&str> {
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
         let start = at;

@@ -33,11 +33,11 @@ impl<'a> Node<'a> {
         Self { value, depth, document_size, work, journal }
     }
 
-    pub fn value(&self) -> &Value {
+    pub(crate) fn value(&self) -> &Value {
         self.value
     }
 
-    pub fn replace(&mut self, new: &Value) -> Edited {
+    pub(crate) fn replace(&mut self, new: &Value) -> Edited {
         check_depth(self.depth + new.depth())?;
         let new_size = new.heap_size();
         self.work.charge(new_size.bytes)?;
@@ -47,7 +47,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    pub fn append_text(&mut self, suffix: &str) -> Edited {
+    pub(crate) fn append_text(&mut self, suffix: &str) -> Edited {
         let Value::String(text) = self.value else { return Ok(()) };
         resize(self.document_size, text.heap_bytes().into(), Text::heap_bytes_for(text.len() + suffix.len()).into())?;
         self.journal.note(|| Change::Appended(text.len()));
@@ -56,7 +56,7 @@ impl<'a> Node<'a> {
     }
 
     /// Replaces a range of array elements. The range must be in bounds.
-    pub fn splice(&mut self, range: Range<usize>, new: &[Value]) -> Edited {
+    pub(crate) fn splice(&mut self, range: Range<usize>, new: &[Value]) -> Edited {
         let Value::Array(array) = self.value else { return Ok(()) };
         check_depth(self.depth + 1 + new.iter().map(Value::depth).max().unwrap_or(0))?;
         self.work.charge((array.len() - range.end) * VALUE_BYTES)?;
@@ -69,7 +69,7 @@ impl<'a> Node<'a> {
     }
 
     /// Removes the array elements outside `kept`. The range must be in bounds.
-    pub fn trim(&mut self, kept: Range<usize>) -> Edited {
+    pub(crate) fn trim(&mut self, kept: Range<usize>) -> Edited {
         let Value::Array(array) = self.value else { return Ok(()) };
         self.work.charge(kept.len() * VALUE_BYTES)?;
         let elements = unpack(array, self.document_size, self.journal);
@@ -84,7 +84,7 @@ impl<'a> Node<'a> {
     }
 
     /// Adds a member to an object. Returns `false` if the member exists or the value is not an object.
-    pub fn add_member(&mut self, name: &str, value: &Value) -> Result<bool, LimitError> {
+    pub(crate) fn add_member(&mut self, name: &str, value: &Value) -> Result<bool, LimitError> {
         let Value::Object(object) = self.value else { return Ok(false) };
         if object.position(name).is_some() {
             return Ok(false);
@@ -98,7 +98,7 @@ impl<'a> Node<'a> {
     }
 
     /// Applies a merge patch (RFC 7396).
-    pub fn merge(&mut self, patch: &Value) -> Edited {
+    pub(crate) fn merge(&mut self, patch: &Value) -> Edited {
         check_depth(self.depth + patch.depth())?;
         self.work.charge(patch.heap_size().bytes)?;
         let (mut merged_size, mut journal) = (*self.document_size, Journal::open());

@@ -93,7 +93,7 @@ impl Object {
         self.position(name).map(|position| &self.0.list[position].1)
     }
 
-    pub fn get_index(&self, position: usize) -> Option<(&Text, &Value)> {
+    pub(crate) fn get_index(&self, position: usize) -> Option<(&Text, &Value)> {
         self.0.list.get(position).map(|(name, value)| (name, value))
     }
 

@@ -22,7 +22,7 @@ pub fn parse(text: &[u8]) -> Result<Value, ParseError> {
 
 /// Like [`parse`]. With a precision, the elements of every all-numeric array are rounded to floats of that precision,
 /// and an element out of range is an error.
-pub fn parse_with_precision(text: &[u8], precision: Option<Precision>) -> Result<Value, ParseError> {
+pub(crate) fn parse_with_precision(text: &[u8], precision: Option<Precision>) -> Result<Value, ParseError> {
     // Validating the whole text once is faster than validating each string.
     match str::from_utf8(text) {
         Ok(text) => read(serde_json::Deserializer::from_str(text), precision),

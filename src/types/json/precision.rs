@@ -2,7 +2,7 @@
 
 /// A floating-point format. A `Value` holds a number of any format as the equal `f64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Precision {
+pub(crate) enum Precision {
     F16,
     Bf16,
     F32,

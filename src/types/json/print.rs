@@ -17,13 +17,13 @@ const INITIAL_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Style<'a> {
     /// Written at the start of a line, once per nesting level.
-    pub indent: &'a [u8],
+    pub(crate) indent: &'a [u8],
     /// Written at the end of a line.
-    pub newline: &'a [u8],
+    pub(crate) newline: &'a [u8],
     /// Written after a colon.
     pub space: &'a [u8],
     /// Print floats with full `f64` precision, regardless of their array's [`Precision`].
-    pub is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 impl Style<'_> {
@@ -33,7 +33,7 @@ impl Style<'_> {
     }
 
     /// Prints `values` as a JSON array. Fails if the output would exceed `max_bytes`.
-    pub fn print_all(self, values: &[impl Borrow<Value>], max_bytes: usize) -> Result<Vec<u8>, LimitError> {
+    pub(crate) fn print_all(self, values: &[impl Borrow<Value>], max_bytes: usize) -> Result<Vec<u8>, LimitError> {
         self.run(max_bytes, |printer| printer.list(b"[]", values.iter().map(Borrow::borrow), Printer::value))
     }
 

@@ -33,7 +33,7 @@ pub enum Value {
 
 impl Value {
     /// Returns the array element or member value at `position`.
-    pub fn child(&self, position: usize) -> Option<Cow<'_, Self>> {
+    pub(crate) fn child(&self, position: usize) -> Option<Cow<'_, Self>> {
         match self {
             Self::Array(array) => array.get(position),
             Self::Object(object) => object.get_index(position).map(|(_, value)| Cow::Borrowed(value)),
@@ -41,7 +41,7 @@ impl Value {
         }
     }
 
-    pub fn children(&self) -> impl Iterator<Item = Cow<'_, Self>> {
+    pub(crate) fn children(&self) -> impl Iterator<Item = Cow<'_, Self>> {
         (0..).map_while(|position| self.child(position))
     }
 
@@ -66,7 +66,7 @@ impl Value {
     }
 
     /// Returns the name that JSON.TYPE reports.
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
             Self::Bool(_) => "boolean",
@@ -79,12 +79,12 @@ impl Value {
     }
 
     /// Returns the approximate memory use. It depends only on the content, not on sharing, packing or spare capacity.
-    pub fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.size().bytes
     }
 
     /// Returns `size_bytes` as it would be if every packable array were packed.
-    pub fn packed_bytes(&self) -> usize {
+    pub(crate) fn packed_bytes(&self) -> usize {
         self.size_bytes() - self.savable_bytes()
     }
 
@@ -113,7 +113,7 @@ impl Value {
     }
 
     /// Returns the nesting depth of arrays and objects, which is 0 for a scalar.
-    pub fn depth(&self) -> usize {
+    pub(crate) fn depth(&self) -> usize {
         match self {
             Self::Array(array) => 1 + array.unpacked().iter().map(Self::depth).max().unwrap_or(0),
             Self::Object(object) => 1 + object.iter().map(|(_, value)| value.depth()).max().unwrap_or(0),
@@ -122,7 +122,7 @@ impl Value {
     }
 
     /// Converts a number to the nearest float. Returns `None` for other types.
-    pub fn as_f64(&self) -> Option<f64> {
+    pub(crate) fn as_f64(&self) -> Option<f64> {
         match *self {
             Self::Int(number) => Some(number as f64),
             Self::UInt(number) => Some(number as f64),

@@ -115,7 +115,7 @@ impl Drop for Running {
 }
 
 /// Keeps the shards' logs from being purged until the archiver has started. Must be called before any shard opens.
-pub fn hold_from_start(log: &SharedLog) {
+pub(crate) fn hold_from_start(log: &SharedLog) {
     log.hold_for_archive(Arc::new(|shard| (shard != METADATA_GROUP).then_some(LogIndex(0))));
 }
 

@@ -117,25 +117,25 @@ fn warn_unmarked(flush: &LastFlush, why: &str) {
 
 impl Backups {
     /// Returns whether a flush should wait for [`mark_before_flush`](Self::mark_before_flush).
-    pub fn marks_flushes(&self) -> bool {
+    pub(crate) fn marks_flushes(&self) -> bool {
         self.options.is_continuous && self.record().is_some_and(|record| record.is_claimed)
     }
 
     /// Returns the last flush that the metadata has.
-    pub fn last_flush(&self) -> Option<LastFlush> {
+    pub(crate) fn last_flush(&self) -> Option<LastFlush> {
         codec::decode(&self.metadata()?.get(NAME)?).ok()
     }
 
     /// Takes and labels a mark that includes every write acknowledged so far. Times out after `FLUSH_WAIT`, and does
     /// not wait for the storage. `is_cluster_client` means that the client may send the command to every primary.
-    pub async fn mark_before_flush(self: &Arc<Self>, command: &str, user: &[u8], is_cluster_client: bool) {
+    pub(crate) async fn mark_before_flush(self: &Arc<Self>, command: &str, user: &[u8], is_cluster_client: bool) {
         let flush = self.flush_now(command, user);
         let (label, primary) = (label_of(&flush), self.node().map(|node| node.number).filter(|_| is_cluster_client));
         self.take_offer(Instant::now() + FLUSH_WAIT, flush, |time| Request::Label { time, label, primary }).await;
     }
 
     /// Like `mark_before_flush`, for a request that may or may not flush. `client` is the client's address.
-    pub async fn reserve_flush_mark(self: &Arc<Self>, command: &str, user: &[u8], client: String) {
+    pub(crate) async fn reserve_flush_mark(self: &Arc<Self>, command: &str, user: &[u8], client: String) {
         let deadline = Instant::now() + FLUSH_WAIT;
         // A flush of the client's previous request must get its mark before this one replaces the reservation.
         self.wait_recorded(deadline).await;
@@ -143,7 +143,7 @@ impl Backups {
     }
 
     /// Labels the reserved mark of a request that has flushed, or records that there is none. Does not block.
-    pub fn label_reserved_mark(&self, command: &str, user: &[u8], client: &[u8]) {
+    pub(crate) fn label_reserved_mark(&self, command: &str, user: &[u8], client: &[u8]) {
         if self.marks_flushes() {
             let client = String::from_utf8_lossy(client).into_owned();
             self.note_flush(Unrecorded::Reserved(self.flush_now(command, user), client));

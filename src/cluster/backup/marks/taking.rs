@@ -44,7 +44,7 @@ pub(in crate::cluster::backup) enum MarkError {
 
 impl Backups {
     /// Sets the source of the users, functions and settings for marks. No mark is taken before this call.
-    pub fn describe_with(&self, describe: Describe) {
+    pub(crate) fn describe_with(&self, describe: Describe) {
         self.marks.describe.get_or_init(|| describe);
     }
 
@@ -54,7 +54,7 @@ impl Backups {
     }
 
     /// Returns how long the last hold that this process coordinated took. No shard paused for longer.
-    pub fn mark_pause_us(&self) -> u64 {
+    pub(crate) fn mark_pause_us(&self) -> u64 {
         self.marks.pause_us.load(Relaxed)
     }
 }

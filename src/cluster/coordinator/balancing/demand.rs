@@ -11,6 +11,7 @@ use crate::cluster::coordinator::census::{self, Census};
 use crate::cluster::coordinator::error::BalanceError;
 use crate::cluster::coordinator::sizing;
 use crate::cluster::coordinator::survey::Survey;
+use crate::cluster::legacy::settings::forbids_transactions;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::records::{Choice, ShardCount, Split, SplitCause};
 use crate::cluster::metadata::state::ClusterState;
@@ -123,7 +124,7 @@ impl DemandRounds {
     /// Returns the `ShardCount` that the metadata should have after this round.
     fn shard_count(&mut self, state: &ClusterState, survey: &Survey, demand: &Demand) -> ShardCount {
         let (count, facts) = (state.sharding.count, sizing::facts(state, survey));
-        if !sizing::is_stable(state, survey) {
+        if !sizing::is_stable(state, survey) || (facts.shards == 1 && forbids_transactions(state)) {
             self.sizer = Sizer::default();
             return count;
         }

@@ -22,7 +22,7 @@ use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::View;
 use crate::cluster::plan::balance::{Action, Decision, Plan, Policy, is_settled};
-pub use crate::cluster::plan::evidence::BusyKey;
+pub(crate) use crate::cluster::plan::evidence::BusyKey;
 use crate::cluster::plan::evidence::LoadReport;
 use crate::codec::{Decode, Encode};
 use crate::limits::LOAD_MAP_CELL_SLOTS;
@@ -337,7 +337,7 @@ impl ClusterNode {
     }
 
     /// Returns the busiest keys, busiest first. Fails if load is not measured or the coordinator does not respond.
-    pub async fn busy_keys(&self) -> Result<Vec<BusyKey>, BalanceError> {
+    pub(crate) async fn busy_keys(&self) -> Result<Vec<BusyKey>, BalanceError> {
         match self.ask_coordinator(Question::BusyKeys).await? {
             Answer::Keys(keys) => Ok(keys),
             Answer::Text(why) | Answer::Refused(why) => Err(BalanceError::Refused(why)),
@@ -347,7 +347,7 @@ impl ClusterNode {
 
     /// Returns the cluster's commands per second for each range of [`LOAD_MAP_CELL_SLOTS`] slots. Fails if load is not
     /// measured or the coordinator does not respond.
-    pub async fn load_map(&self) -> Result<Vec<f64>, BalanceError> {
+    pub(crate) async fn load_map(&self) -> Result<Vec<f64>, BalanceError> {
         match self.ask_coordinator(Question::LoadMap).await? {
             Answer::LoadMap(cells) => Ok(cells),
             Answer::Refused(why) => Err(BalanceError::Refused(why)),

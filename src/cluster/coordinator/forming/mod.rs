@@ -126,7 +126,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
 impl ClusterNode {
     /// With `cluster-peers`, returns why this node does not yet count towards its shards' quorums. Once it has caught
     /// up, only its removal is reported, so that the failure of one shard does not make all nodes unready.
-    pub fn why_not_caught_up(&self) -> Option<String> {
+    pub(crate) fn why_not_caught_up(&self) -> Option<String> {
         if self.is_removed() && !self.factory.settings.string(Setting::ClusterPeers).is_empty() {
             return Some("this node was removed from its cluster; empty its data directory to add it again".to_owned());
         }

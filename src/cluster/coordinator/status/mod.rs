@@ -17,9 +17,9 @@ use crate::cluster::node::ClusterNode;
 use crate::stats::problems::{Code, Problems};
 use crate::types::text::one_line;
 use facts::Facts;
-pub use problems::restoring;
+pub(crate) use problems::restoring;
 
-pub async fn status(node: &ClusterNode, as_json: bool) -> String {
+pub(crate) async fn status(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {
         Some(facts) if as_json => format!("{}\n", json::status(&facts, node)),
         Some(facts) => text::status(&facts),
@@ -27,7 +27,7 @@ pub async fn status(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
-pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
+pub(crate) async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {
         Some(facts) if as_json => {
             format!("{}\n", json!({ "paused": facts.state.is_paused, "jobs": json::jobs(&facts) }))
@@ -37,7 +37,7 @@ pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
-pub async fn problems(node: &ClusterNode) -> Problems {
+pub(crate) async fn problems(node: &ClusterNode) -> Problems {
     Facts::gather(node).await.map_or_else(|| problems_outside(node), |facts| problems::of(&facts))
 }
 

@@ -64,7 +64,7 @@ pub(super) fn of(facts: &Facts) -> Problems {
     all.into_iter().chain(facts.backup.iter().flat_map(|backup| backup.coded_problems())).collect()
 }
 
-pub fn restoring(source: &str) -> Problem {
+pub(crate) fn restoring(source: &str) -> Problem {
     Code::Restoring.with(format_args!(
         "clients get LOADING while {source} is restored; if that was interrupted, repeat 'kvorum restore' or add --abort"
     ))

@@ -11,7 +11,7 @@ use crate::types::{SLOT_COUNT, ShardId};
 
 impl Ring {
     /// Removes shards. Their slots go to the shards that own less than their share, and no other slot moves.
-    pub fn dissolve(&mut self, going: &BTreeSet<ShardId>) {
+    pub(crate) fn dissolve(&mut self, going: &BTreeSet<ShardId>) {
         let members: Members =
             self.members.iter().filter(|(id, _)| !going.contains(id)).map(|(id, it)| (*id, *it)).into_map();
         if members.len() == self.members.len() {

@@ -14,7 +14,7 @@ use crate::types::{SLOT_COUNT, ShardId};
 const VERSION: u8 = 1;
 
 impl Ring {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(5 + 10 * self.members.len() + 4 * self.tokens.len());
         bytes.push(VERSION);
         bytes.extend_from_slice(&count(self.members.len()).to_le_bytes());
@@ -34,7 +34,7 @@ impl Ring {
     }
 
     /// Decodes the output of [`Ring::encode`]. Rejects other versions, invalid rings and trailing bytes.
-    pub fn decode(bytes: &[u8]) -> Result<Self, RingError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RingError> {
         let mut input = Input(bytes);
         if input.take::<1>()? != [VERSION] {
             return Err(RingError::Damaged("unknown version"));

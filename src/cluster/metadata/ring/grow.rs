@@ -14,7 +14,7 @@ use crate::types::ShardId;
 impl Ring {
     /// Adds shards of equal weight. They take slots from the shards that own the most for their weight, and no other
     /// slot moves. Fails if a shard is already a member, `weight` is 0, or not every new shard can get a slot.
-    pub fn grow(&mut self, coming: &BTreeSet<ShardId>, weight: u32) -> Result<(), RingError> {
+    pub(crate) fn grow(&mut self, coming: &BTreeSet<ShardId>, weight: u32) -> Result<(), RingError> {
         if let Some(&shard) = coming.iter().find(|shard| self.members.contains_key(shard)) {
             return Err(RingError::AlreadyMember(shard));
         }

@@ -28,7 +28,7 @@ use crate::ordered::IntoTree;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
 /// The default weight of a shard. It is large enough to allow smaller weights.
-pub const DEFAULT_WEIGHT: u32 = 100;
+pub(crate) const DEFAULT_WEIGHT: u32 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
@@ -48,42 +48,40 @@ pub enum RingError {
 
 /// An inclusive range of slots with one owner, as `CLUSTER SLOTS` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlotRange {
-    pub start: Slot,
-    pub end: Slot,
-    pub shard: ShardId,
+pub(crate) struct SlotRange {
+    pub(crate) start: Slot,
+    pub(crate) end: Slot,
+    pub(crate) shard: ShardId,
 }
 
 /// An inclusive range of slots that have the same old and new owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlotMove {
-    pub start: Slot,
-    pub end: Slot,
+pub(crate) struct SlotMove {
+    pub(crate) start: Slot,
+    pub(crate) end: Slot,
     /// `None` if the old ring was empty.
-    pub from: Option<ShardId>,
+    pub(crate) from: Option<ShardId>,
     /// `None` if the new ring is empty.
-    pub to: Option<ShardId>,
+    pub(crate) to: Option<ShardId>,
 }
 
-impl SlotMove {
-    pub fn slots(&self) -> u16 {
-        self.end.0 - self.start.0 + 1
-    }
-}
+impl SlotMove {}
 
 /// A shard's actual and ideal share of the ring.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Share {
-    pub shard: ShardId,
-    pub slots: u16,
-    pub tokens: u16,
+#[cfg(test)]
+pub(crate) struct Share {
+    pub(crate) shard: ShardId,
+    pub(crate) slots: u16,
+    pub(crate) tokens: u16,
     /// The number of slots that its weight entitles it to.
-    pub target: f64,
+    pub(crate) target: f64,
 }
 
+#[cfg(test)]
 impl Share {
     /// Returns the ratio of owned to ideal slots: 1 is exact, 1.05 is 5% too many.
-    pub fn load(&self) -> f64 {
+    pub(crate) fn load(&self) -> f64 {
         f64::from(self.slots) / self.target
     }
 }
@@ -108,7 +106,7 @@ type Members = BTreeMap<ShardId, Member>;
 type Slots = BTreeMap<ShardId, u64>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Ring {
+pub(crate) struct Ring {
     members: Members,
     /// Ascending; the first is at slot 0.
     tokens: Vec<Token>,
@@ -117,13 +115,13 @@ pub struct Ring {
 }
 
 impl Ring {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Creates the ring of a new cluster: shards of equal weight with one virtual node each, whose shares differ by at
     /// most one slot. Panics if there are more shards than slots.
-    pub fn even(shards: &BTreeSet<ShardId>) -> Self {
+    pub(crate) fn even(shards: &BTreeSet<ShardId>) -> Self {
         let members = shards.iter().map(|shard| (*shard, Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 }));
         let token =
             |(index, &shard)| Token { slot: narrow(index * u64::from(SLOT_COUNT) / shards.len() as u64), shard };
@@ -132,7 +130,7 @@ impl Ring {
 
     /// Creates the ring of a standalone server: like [`Ring::even`], but with boundaries rounded up to match its
     /// router. Panics if there are more shards than slots.
-    pub fn of_standalone(shards: &BTreeSet<ShardId>) -> Self {
+    pub(crate) fn of_standalone(shards: &BTreeSet<ShardId>) -> Self {
         let Self { members, mut tokens, .. } = Self::even(shards);
         for (index, token) in (0u64..).zip(&mut tokens) {
             token.slot = narrow((index * u64::from(SLOT_COUNT)).div_ceil(shards.len() as u64));
@@ -142,7 +140,7 @@ impl Ring {
 
     /// Assigns slots to a shard. Each of their ranges becomes a virtual node, and adjacent arcs of the same shard are
     /// merged. Fails if the shard is not a member, or another shard would have no slot left.
-    pub fn assign(&mut self, slots: &SlotSet, shard: ShardId) -> Result<(), RingError> {
+    pub(crate) fn assign(&mut self, slots: &SlotSet, shard: ShardId) -> Result<(), RingError> {
         if !self.members.contains_key(&shard) {
             return Err(RingError::NotMember(shard));
         }
@@ -157,7 +155,7 @@ impl Ring {
     }
 
     /// Returns a ring with the given owners, listed in slot order. Shards that own no slot are dropped.
-    pub fn with_owners(&self, owners: impl Iterator<Item = ShardId>) -> Self {
+    pub(crate) fn with_owners(&self, owners: impl Iterator<Item = ShardId>) -> Self {
         let mut tokens: Vec<Token> = owners.zip(0..SLOT_COUNT).map(|(shard, slot)| Token { slot, shard }).collect();
         tokens.dedup_by_key(|token| token.shard);
         let returning = Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 };
@@ -165,30 +163,32 @@ impl Ring {
         Self::from_parts(tokens.iter().map(member).into_map(), tokens)
     }
 
-    pub fn slots_of(&self, shard: ShardId) -> SlotSet {
+    pub(crate) fn slots_of(&self, shard: ShardId) -> SlotSet {
         arcs(&self.tokens).filter(|arc| arc.shard == shard).flat_map(|arc| arc.start..arc.end).map(Slot).collect()
     }
 
-    pub fn owner(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.get(usize::from(slot.0)).copied()
     }
 
     /// Returns the ring's shards in ascending order.
-    pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.members.keys().copied()
     }
 
-    pub fn weight(&self, shard: ShardId) -> Option<u32> {
+    pub(crate) fn weight(&self, shard: ShardId) -> Option<u32> {
         self.members.get(&shard).map(|member| member.weight)
     }
 
     /// An upper bound on the number of [`Ring::ranges`].
-    pub fn token_count(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn token_count(&self) -> usize {
         self.tokens.len()
     }
 
     /// Returns the slot ranges in ascending order, merging adjacent arcs of the same shard.
-    pub fn ranges(&self) -> Vec<SlotRange> {
+    #[cfg(test)]
+    pub(crate) fn ranges(&self) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::with_capacity(self.tokens.len());
         for arc in arcs(&self.tokens) {
             match ranges.last_mut() {
@@ -199,7 +199,8 @@ impl Ring {
         ranges
     }
 
-    pub fn shares(&self) -> Vec<Share> {
+    #[cfg(test)]
+    pub(crate) fn shares(&self) -> Vec<Share> {
         let slots = slots_of(&self.members, &self.tokens);
         let total_weight = total_weight(&self.members);
         let share = |(&shard, member): (&ShardId, &Member)| Share {
@@ -212,7 +213,8 @@ impl Ring {
     }
 
     /// Returns the largest [`Share::load`], or 1 if the ring is empty.
-    pub fn max_load(&self) -> f64 {
+    #[cfg(test)]
+    pub(crate) fn max_load(&self) -> f64 {
         self.shares().iter().map(Share::load).reduce(f64::max).unwrap_or(1.0)
     }
 
@@ -227,7 +229,7 @@ impl Ring {
 }
 
 /// Returns the slot ranges whose owner differs between two rings, in ascending order.
-pub fn moves(old: &Ring, new: &Ring) -> Vec<SlotMove> {
+pub(crate) fn moves(old: &Ring, new: &Ring) -> Vec<SlotMove> {
     let mut moves: Vec<SlotMove> = Vec::new();
     for slot in (0..SLOT_COUNT).map(Slot) {
         let (from, to) = (old.owner(slot), new.owner(slot));

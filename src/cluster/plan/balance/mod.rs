@@ -26,15 +26,16 @@ use crate::cluster::metadata::records::Reason;
 use crate::ordered::{IntoTree, VecMap};
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 use layout::Layout;
-pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why};
+pub use model::{Action, HOT, Plan, Policy, SlotLoad, SlotSize};
+pub(crate) use model::{Decision, OVERLOAD, Why};
 
 /// How long a node must be overloaded before leaders change, in units of [`Policy::half_life_ms`].
-pub const LEADERS_AGE: u64 = 2;
+pub(crate) const LEADERS_AGE: u64 = 2;
 /// How long a node must be overloaded before data moves to relieve it, in units of [`Policy::half_life_ms`].
 /// [`Balancer::plan_due`] also moves no data for size until the load has been observed for this long.
-pub const DATA_AGE: u64 = 5;
+pub(crate) const DATA_AGE: u64 = 5;
 /// How long a migration must keep failing before its source withdraws it, in units of [`Policy::half_life_ms`].
-pub const WITHDRAWAL_AGE: u32 = 5;
+pub(crate) const WITHDRAWAL_AGE: u32 = 5;
 /// The cooldown after the balancer changes a shard's leader, in units of [`Policy::half_life_ms`].
 const LEADERS_COOLDOWN: u64 = 5;
 /// Like `LEADERS_COOLDOWN`, after replicas or slots move. After a migration is withdrawn, it applies to all slots.
@@ -87,12 +88,12 @@ impl Balancer {
         &self.loads
     }
 
-    pub fn observed_ms(&self) -> u64 {
+    pub(crate) fn observed_ms(&self) -> u64 {
         self.now_ms
     }
 
     /// Returns the longest time for which a node has been overloaded, or `None` if no node is.
-    pub fn overloaded_ms(&self) -> Option<u64> {
+    pub(crate) fn overloaded_ms(&self) -> Option<u64> {
         self.overloaded_since_ms.values().min().map(|since_ms| self.now_ms - since_ms)
     }
 
@@ -123,7 +124,7 @@ impl Balancer {
     }
 
     /// Returns whether [`Self::plan_due`] has any reason to act.
-    pub fn is_due(&self, (view, owners): (&View, &[ShardId]), policy: &Policy) -> bool {
+    pub(crate) fn is_due(&self, (view, owners): (&View, &[ShardId]), policy: &Policy) -> bool {
         self.overloaded_ms().is_some_and(|ms| ms >= LEADERS_AGE * policy.half_life_ms)
             || Layout::new(view, owners, (&self.loads, &self.sizes), policy).has_oversized_shard()
     }
@@ -140,7 +141,7 @@ impl Balancer {
     }
 
     /// Plans for the current load, however briefly it has been observed.
-    pub fn plan_now(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
+    pub(crate) fn plan_now(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
         let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
         let overloaded = layout.overloaded().into_set();
         self.plan(view, layout, &overloaded, Some(&overloaded))
@@ -182,7 +183,7 @@ impl Balancer {
 
     /// Pauses all slot migrations if a migration of the last plan was withdrawn, that is, the ring assigns its slots to
     /// their source again. Other slots would fail in the same way.
-    pub fn note_withdrawal(&mut self, owners: &[ShardId], policy: &Policy) {
+    pub(crate) fn note_withdrawal(&mut self, owners: &[ShardId], policy: &Policy) {
         if self.migrating.iter().any(|(slot, source)| owners.get(usize::from(*slot)) == Some(source)) {
             self.migrating.clear();
             self.pause_until_ms = self.now_ms + DATA_COOLDOWN * policy.half_life_ms;
@@ -190,7 +191,7 @@ impl Balancer {
     }
 
     /// Returns the remaining time of the pause after a withdrawal, if any.
-    pub fn pause_left_ms(&self) -> Option<u64> {
+    pub(crate) fn pause_left_ms(&self) -> Option<u64> {
         self.pause_until_ms.checked_sub(self.now_ms).filter(|left_ms| *left_ms > 0)
     }
 
@@ -224,6 +225,6 @@ impl Balancer {
 
 /// Returns whether the other planners have no work that takes priority over balancing. Exchanges for size can take
 /// hours in a large cluster, so they may run concurrently.
-pub fn is_settled(view: &View) -> bool {
+pub(crate) fn is_settled(view: &View) -> bool {
     plan_moves(view).iter().all(|planned| planned.reason == Reason::Size) && plan_leaders(view).is_empty()
 }

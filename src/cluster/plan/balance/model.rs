@@ -7,9 +7,9 @@ use crate::cluster::metadata::records::Move;
 use crate::types::{NodeId, ShardId};
 
 /// A node is overloaded above this multiple of the mean load, or of its busiest slot's load if that is higher.
-pub const OVERLOAD: f64 = 1.10;
+pub(crate) const OVERLOAD: f64 = 1.10;
 /// A plan relieves nodes down to this multiple of the mean load. The gap to [`OVERLOAD`] is the hysteresis.
-pub const AIM: f64 = 1.05;
+pub(crate) const AIM: f64 = 1.05;
 /// A key or slot is hot if it causes at least this fraction of the mean node load. For a key, that mean counts as at
 /// least [`Policy::load_min`].
 pub const HOT: f64 = 0.25;
@@ -79,7 +79,7 @@ pub enum Action {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Why {
+pub(crate) enum Why {
     /// This node has too much load.
     Load(NodeId),
     /// The source shard has too much data.
@@ -89,7 +89,7 @@ pub enum Why {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision {
     pub action: Action,
-    pub why: Why,
+    pub(crate) why: Why,
     /// The total bytes that the action copies to all replicas.
     pub bytes: u64,
 }

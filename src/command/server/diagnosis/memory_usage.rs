@@ -24,19 +24,19 @@ static ESTIMATED: CommandSpec = CommandSpec { handler: Handler::Read(estimated),
 impl CommandSpec {
     /// For MEMORY USAGE, returns the spec that a shard executes as a read. Returns any other command unchanged.
     #[inline]
-    pub fn for_shard(&'static self, args: &[&[u8]]) -> &'static Self {
+    pub(crate) fn for_shard(&'static self, args: &[&[u8]]) -> &'static Self {
         let is_usage = matches!(self.handler, Handler::Server(ServerCommand::Memory))
             && matches!(args, [_, name, _, ..] if name.eq_ignore_ascii_case(b"usage"));
         if is_usage { &MEASURED } else { self }
     }
 
     /// Like `for_shard`, but the reply is an estimate that is the same on all replicas.
-    pub fn for_all_replicas(&'static self, args: &[&[u8]]) -> &'static Self {
+    pub(crate) fn for_all_replicas(&'static self, args: &[&[u8]]) -> &'static Self {
         if std::ptr::eq(self.for_shard(args), &MEASURED) { &ESTIMATED } else { self }
     }
 
     /// Parses the `SAMPLES` option of MEMORY USAGE. 0 means all elements.
-    pub fn memory_samples(args: &[&[u8]]) -> Result<usize, CommandError> {
+    pub(crate) fn memory_samples(args: &[&[u8]]) -> Result<usize, CommandError> {
         args[3..].chunks(2).try_fold(SAMPLES_DEFAULT, |_, option| match option {
             [name, count] if name.eq_ignore_ascii_case(b"samples") => {
                 usize::try_from(parse_i64(count).ok_or(NOT_INTEGER)?).map_err(|_negative| SYNTAX)

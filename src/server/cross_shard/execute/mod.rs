@@ -57,21 +57,21 @@ type Command<'c> = (&'static CommandSpec, Db, &'c [&'c [u8]]);
 #[derive(Default)]
 pub(super) struct Results {
     /// The operations to prepare, in order.
-    pub writes: Vec<(Slot, Operation)>,
+    pub(crate) writes: Vec<(Slot, Operation)>,
     /// The keyspace events, in order.
-    pub events: Vec<(Slot, Event)>,
+    pub(crate) events: Vec<(Slot, Event)>,
     /// The PUBLISH and SPUBLISH commands.
-    pub messages: Vec<Step>,
+    pub(crate) messages: Vec<Step>,
     /// Redis would reject one of the writes above `maxmemory`.
-    pub needs_memory: bool,
+    pub(crate) needs_memory: bool,
     /// A script of the last request has flushed the database of the search indexes.
-    pub drops_indexes: bool,
+    pub(crate) drops_indexes: bool,
     /// The commit waits until this instant, when the values that TIME has returned are in the past. The next script on
     /// these keys thus gets a later time.
-    pub not_before: Option<Instant>,
-    pub calls: Calls,
+    pub(crate) not_before: Option<Instant>,
+    pub(crate) calls: Calls,
     /// The requests that use a key after another request's push.
-    pub overtaking: Overtaking,
+    pub(crate) overtaking: Overtaking,
 }
 
 /// Executes one run of a transaction without changing any store. After an error, the whole run must be discarded.

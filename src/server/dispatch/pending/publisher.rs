@@ -6,7 +6,7 @@ use crate::shard::CommandBatch;
 /// The source of a connection's latest messages. PUBLISH sends from the client's node, but a script or a block from its
 /// shard's leader. So when a client switches between the two, its earlier messages must be delivered first.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum LastPublisher {
+pub(crate) enum LastPublisher {
     #[default]
     Nobody,
     /// PUBLISH or SPUBLISH.
@@ -17,14 +17,14 @@ pub enum LastPublisher {
 
 impl LastPublisher {
     /// Waits until the scripts and blocks of a batch may publish.
-    pub async fn before_batch(&mut self, node: &ClusterNode, batch: &CommandBatch) {
+    pub(crate) async fn before_batch(&mut self, node: &ClusterNode, batch: &CommandBatch) {
         if batch.may_publish() && std::mem::replace(self, Self::Script) == Self::Client {
             Box::pin(node.flush_messages()).await;
         }
     }
 
     /// Waits until the client may publish.
-    pub async fn before_publish(&mut self, node: &ClusterNode) {
+    pub(crate) async fn before_publish(&mut self, node: &ClusterNode) {
         if std::mem::replace(self, Self::Client) == Self::Script {
             Box::pin(node.flush_messages_of_peers()).await;
             Box::pin(node.flush_messages()).await;

@@ -21,14 +21,14 @@ pub struct BlockPlan {
     /// PUBLISH and SPUBLISH are included in the block, and are sent where it commits.
     pub has_messages: bool,
     /// A script may need other shards, so the shard may hand the block back.
-    pub may_leave_shard: bool,
+    pub(crate) may_leave_shard: bool,
     /// The connection has work to do before or after the block, such as executing server commands or ending watches.
     needs_connection: bool,
 }
 
 impl BlockPlan {
     /// Returns whether the block may be added while other requests are pending.
-    pub fn may_join(&self, pending: &impl Pipeline, heavy_max: usize) -> bool {
+    pub(crate) fn may_join(&self, pending: &impl Pipeline, heavy_max: usize) -> bool {
         self.is_pipelined
             && pending.heavy() < heavy_max
             && pending.barrier().admits(self.place, false, true)
@@ -47,7 +47,7 @@ impl BlockPlan {
     }
 }
 
-pub fn abort_because(error: &CommandError) -> CommandError {
+pub(crate) fn abort_because(error: &CommandError) -> CommandError {
     let text = error.to_string();
     let why = text.strip_prefix("ERR ").unwrap_or(&text);
     CommandError::Text(format!("EXECABORT Transaction discarded because of: {why}"))

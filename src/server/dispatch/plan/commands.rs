@@ -132,7 +132,7 @@ fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) 
 }
 
 /// Returns the positions of the shards that hold a command's keys. The routing table must not be empty.
-pub fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
+pub(crate) fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
     if spec.is_about_all_keys() {
         return (0..router.len()).collect();
     }

@@ -14,7 +14,7 @@ pub enum Place {
 pub struct Routed {
     pub position: usize,
     /// The slot of all the command's keys, if routing has computed it.
-    pub slot: Option<Slot>,
+    pub(crate) slot: Option<Slot>,
 }
 
 #[derive(Clone, Copy)]
@@ -33,13 +33,13 @@ pub struct Mode<'r> {
 impl Mode<'_> {
     /// Returns whether the driver may execute the client's requests. Even a single shard can hand a request back.
     #[inline]
-    pub fn may_transact(&self) -> bool {
+    pub(crate) fn may_transact(&self) -> bool {
         !self.is_redirected
     }
 
     /// Returns whether there are several shards and a request may use any slots.
     #[inline]
-    pub fn crosses_shards(&self) -> bool {
+    pub(crate) fn crosses_shards(&self) -> bool {
         !self.router.is_undivided() && !self.router.is_empty() && self.may_transact()
     }
 

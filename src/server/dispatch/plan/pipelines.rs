@@ -64,7 +64,7 @@ pub struct Barrier {
 
 impl Barrier {
     /// Lets only requests for `place` join the pending batches from now on.
-    pub fn stop_requests_except(&mut self, place: Place) {
+    pub(crate) fn stop_requests_except(&mut self, place: Place) {
         self.commands.narrow(place);
         self.scripts.narrow(place);
     }

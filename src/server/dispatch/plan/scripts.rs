@@ -39,7 +39,7 @@ pub fn reach(mode: &Mode<'_>, call: &ScriptCall<'_>, habit: impl FnOnce() -> Hab
 }
 
 /// Returns whether a call that leaves its declared keys is undone and rerun, rather than failed.
-pub fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
+pub(crate) fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
     let (program, has) = (call.program, |flag| call.program.flags.has(flag));
     if mode.router.is_empty() || (program.uses_no_keys && call.names_are_plain) {
         return false;

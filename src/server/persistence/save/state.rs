@@ -21,26 +21,26 @@ pub enum Occasion {
 }
 
 /// The state and statistics of RDB saves. Times are in ms since the Unix epoch.
-pub struct Saves {
+pub(crate) struct Saves {
     /// When the last successful save ended. Initially the time at which the `Server` was created.
-    pub last_ms: AtomicI64,
+    pub(crate) last_ms: AtomicI64,
     /// The duration of the last successful save; -1 before the first.
-    pub took_ms: AtomicI64,
+    pub(crate) took_ms: AtomicI64,
     /// When the running save began; 0 if there is none.
-    pub began_ms: AtomicI64,
-    pub count: AtomicU64,
-    pub failed: AtomicBool,
+    pub(crate) began_ms: AtomicI64,
+    pub(crate) count: AtomicU64,
+    pub(crate) failed: AtomicBool,
     /// The name of the last file; empty before the first.
-    pub last_name: parking_lot::Mutex<String>,
+    pub(crate) last_name: parking_lot::Mutex<String>,
     /// The number of slots that the last file covers.
-    pub last_slots: AtomicU64,
+    pub(crate) last_slots: AtomicU64,
     /// Set at startup while Redis's files are loaded or an upgrade's memory check runs. This node's clients cannot
     /// access the data, and `maxmemory` is suspended.
-    pub is_loading: AtomicBool,
+    pub(crate) is_loading: AtomicBool,
     /// The number of keys loaded from a file at startup.
-    pub loaded_keys: AtomicU64,
+    pub(crate) loaded_keys: AtomicU64,
     /// The number of keys in that file that were skipped as expired.
-    pub expired_keys: AtomicU64,
+    pub(crate) expired_keys: AtomicU64,
     pub(super) started_ms: i64,
     tried_ms: AtomicI64,
     /// The value of the change counter up to which changes count as saved.

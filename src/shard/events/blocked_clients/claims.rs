@@ -19,31 +19,31 @@ use crate::types::Db;
 
 /// Maximum time for which a probe waits for an earlier client while an element is available. Also the time allowed for
 /// renewing a claim, and for a client's probes or attempt before later clients on its node may overtake it.
-pub const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns the queue position of a client that arrives now. Comparable across nodes as far as their clocks agree.
-pub fn arrival_order() -> u64 {
+pub(crate) fn arrival_order() -> u64 {
     let micros = clock::now_micros().unsigned_abs();
     ((micros / 1000) << 20) | ((micros % 1000) << 10)
 }
 
 /// A client's position among the waiters of a key. Probes carry it over the bus.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
-pub struct QueuePosition {
+pub(crate) struct QueuePosition {
     /// The ID of the client's node. A node orders its own clients, so its probes ignore its own claims.
-    pub node: u64,
+    pub(crate) node: u64,
     /// The client's position from `arrival_order`, or [`Self::NOBODY`].
-    pub order: u64,
+    pub(crate) order: u64,
     /// The ID of the claim to create or move.
-    pub claim: Option<u64>,
+    pub(crate) claim: Option<u64>,
 }
 
 impl QueuePosition {
     /// The position behind all clients. Moving a claim to this position withdraws it.
-    pub const NOBODY: u64 = u64::MAX;
+    pub(crate) const NOBODY: u64 = u64::MAX;
 
     /// Returns the position of a command that arrives now and is in no queue.
-    pub fn behind_all() -> Self {
+    pub(crate) fn behind_all() -> Self {
         Self { node: u64::MAX, order: arrival_order(), claim: None }
     }
 }
@@ -139,7 +139,7 @@ pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn
 }
 
 /// A claim whose probe has returned. It still blocks later clients while it waits for its node to renew it.
-pub struct IdleClaim {
+pub(crate) struct IdleClaim {
     shard: Arc<Shard>,
     at: (Db, Vec<u8>),
     id: u64,
@@ -158,13 +158,13 @@ impl IdleClaim {
     }
 
     /// Returns whether the claim is unexpired and has not been renewed, moved or withdrawn.
-    pub fn stands(&self) -> bool {
+    pub(crate) fn stands(&self) -> bool {
         let state = self.shard.events.blocked.state.lock();
         clock::instant() < self.until && state.claims.0.get(&self.at).into_iter().flatten().any(|it| self.is(it))
     }
 
     /// Removes the claim, so that later clients can proceed.
-    pub fn revoke(&self) {
+    pub(crate) fn revoke(&self) {
         let Self { shard, at, .. } = self;
         if let Some(claims) = shard.events.blocked.state.lock().claims.0.get_mut(at) {
             claims.retain(|it| !self.is(it));

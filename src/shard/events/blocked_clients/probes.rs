@@ -31,24 +31,24 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, Slot};
 
-pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Polling interval for a key that may become ready without a write, or that an earlier client waits for.
 const RECHECK: Duration = Duration::from_millis(100);
 
 /// A request to the leader of a key's shard. Requests and responses are sent over the bus.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Probe {
-    pub db: Db,
+pub(crate) struct Probe {
+    pub(crate) db: Db,
     /// A blocking command on a single key, or [just a key](Self::of_claims).
-    pub args: Vec<Vec<u8>>,
+    pub(crate) args: Vec<Vec<u8>>,
     /// Whether this is the client's first probe. If so, bad arguments and wrong types are errors, and `$` is resolved.
-    pub is_first: bool,
+    pub(crate) is_first: bool,
     /// How long to wait for data.
-    pub wait_ms: u64,
+    pub(crate) wait_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Finding {
+pub(crate) enum Finding {
     Nothing,
     /// The first probe of a stream found nothing. The command must wait for entries after this ID.
     NothingAfter(Vec<u8>),
@@ -63,7 +63,7 @@ pub enum Finding {
 }
 
 #[derive(Clone, Debug, Encode, Decode)]
-pub enum Probed {
+pub(crate) enum Probed {
     /// The probe's result. A key's value is checked only while it is unlocked.
     Found(Finding),
     /// This replica is not the leader. Contains the leader, if known.
@@ -152,30 +152,30 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 
 impl Probe {
     /// Creates a probe that waits until the clients with a claim on `key` have had their turn.
-    pub fn of_claims(db: Db, key: &[u8]) -> Self {
+    pub(crate) fn of_claims(db: Db, key: &[u8]) -> Self {
         Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
     }
 
     /// Returns the group of an XREADGROUP that reads only new entries. Consumers do not compete for pending ones.
-    pub fn group(&self) -> Option<Vec<u8>> {
+    pub(crate) fn group(&self) -> Option<Vec<u8>> {
         let (step, ..) =
             parse(self).filter(|(step, ..)| step.args.last().is_some_and(|id| id == b">") && !may_claim(step))?;
         consumer_group(&step.borrowed())
     }
 
-    pub fn slot(&self) -> Option<Slot> {
+    pub(crate) fn slot(&self) -> Option<Slot> {
         parse(self).map(|(_, key, _)| slot_of(&key))
     }
 
     /// Returns the claim that this probe created or moved with `turn.claim`, if it still exists.
-    pub fn idle_claim(&self, shard: &Arc<Shard>, turn: QueuePosition) -> Option<IdleClaim> {
+    pub(crate) fn idle_claim(&self, shard: &Arc<Shard>, turn: QueuePosition) -> Option<IdleClaim> {
         let id = turn.claim?;
         IdleClaim::find(shard, (self.db, parse(self)?.1), id)
     }
 
     /// Executes the probe on a replica of its shard. `turn` is the client's queue position. If it is set, the probe
     /// waits up to `PATIENCE` for earlier clients before it reports elements. The future may be dropped at any time.
-    pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
+    pub(crate) async fn answer(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
         let [key] = &self.args[..] else { return self.find(shard, turn).await };
         if !shard.is_leader() {
             return Probed::NotLeader(shard.leader());

@@ -59,7 +59,7 @@ impl BlockedClients {
     }
 
     /// Returns the number of keys whose deletion would unblock a client, that is, those read by consumer groups.
-    pub fn keys_waited_by_groups(&self) -> usize {
+    pub(crate) fn keys_waited_by_groups(&self) -> usize {
         let state = self.state.lock();
         let clients = state.clients.values().filter(|client| client.group.is_some());
         clients.flat_map(|client| &client.keys).into_set().len()

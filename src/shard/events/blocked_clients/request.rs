@@ -65,7 +65,7 @@ impl CallOff {
         self.changed.notify_one();
     }
 
-    pub fn is_off(&self) -> bool {
+    pub(crate) fn is_off(&self) -> bool {
         self.done.load(Ordering::Acquire)
     }
 

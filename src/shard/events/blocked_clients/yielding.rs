@@ -41,7 +41,7 @@ pub fn adds_elements(spec: &CommandSpec) -> bool {
 }
 
 /// Returns the declared keys to which a command may add elements.
-pub fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db, &'a [u8])> {
+pub(crate) fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db, &'a [u8])> {
     if !adds_elements(spec) {
         return Vec::new();
     }
@@ -63,7 +63,7 @@ fn yields(spec: &CommandSpec, is_in_transaction: bool) -> bool {
 impl BlockedClients {
     /// Returns whether the shard has any claim, and the batch has a command that would have to yield to one.
     #[inline]
-    pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
+    pub(crate) fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
         let mut has_transaction = false;
         self.has_claims()
             && batch.ops.iter().any(|op| {
@@ -73,7 +73,7 @@ impl BlockedClients {
     }
 
     /// Returns whether any key of a command is claimed.
-    pub fn has_claim_on(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+    pub(crate) fn has_claim_on(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         self.has_claims()
             && keys_of(spec, args).unwrap_or_default().iter().any(|&(at, _)| self.is_claimed(db, args[at]))
     }

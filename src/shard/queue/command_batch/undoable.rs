@@ -8,13 +8,13 @@ use crate::shard::log_entry::Marker;
 impl CommandBatch {
     /// Returns whether the batch may get fewer replies than it has requests.
     #[inline]
-    pub fn may_be_handed_back(&self) -> bool {
+    pub(crate) fn may_be_handed_back(&self) -> bool {
         !self.undoable.is_empty()
     }
 
     /// Records that another node ran the scripts of the first `answered` requests within their declared keys' slots.
     #[inline]
-    pub fn note_stayed(&self, answered: usize) {
+    pub(crate) fn note_stayed(&self, answered: usize) {
         if self.may_be_handed_back() {
             let end = self.request_ranges().take(answered).last().map_or(0, |range| range.end);
             self.undoable.iter().take_while(|(at, _)| *at < end).for_each(|(_, key)| key.note(false));

@@ -43,14 +43,14 @@ pub struct Entry<'r> {
     /// Seconds since the last access, for LRU eviction.
     pub idle_seconds: Option<u64>,
     /// Redis's LFU access counter.
-    pub frequency: Option<u8>,
+    pub(crate) frequency: Option<u8>,
     /// The type byte and body, not yet validated; see [`decode`](super::super::decode).
     pub value: &'r [u8],
 }
 
 impl Entry<'_> {
     /// Returns the RESTORE command that creates the key.
-    pub fn into_restore(self, replaces: bool) -> Vec<Vec<u8>> {
+    pub(crate) fn into_restore(self, replaces: bool) -> Vec<Vec<u8>> {
         // RESTORE treats 0 as no expiry, so an expiry must be at least 1.
         let expiry = self.expires_at.map_or(0, |at| at.0.max(1)).to_string();
         let mut args = vec!["RESTORE".into(), self.key, expiry.into(), payload(self.value), "ABSTTL".into()];
@@ -86,18 +86,18 @@ pub struct ModuleData {
     /// The name of the module's data type. `None` for data that is attached to a key.
     module: Option<String>,
     /// All fields are zero. A module that has nothing to save may still write a count.
-    pub is_empty: bool,
+    pub(crate) is_empty: bool,
 }
 
 impl ModuleData {
-    pub fn has_indexes(&self) -> bool {
+    pub(crate) fn has_indexes(&self) -> bool {
         !self.is_empty && self.module.as_deref().is_some_and(|name| SEARCH_MODULES.contains(&name))
     }
 }
 
 impl Record<'_> {
     /// Describes the data of this record that kvorum cannot store, or cannot store exactly.
-    pub fn loss(&self) -> Option<String> {
+    pub(crate) fn loss(&self) -> Option<String> {
         let of_key = |db: Db, key, what: &str| format!("key {} in database {}, which has {what}", text::key(key), db.0);
         match self {
             Self::Key(entry) => rounding_in(entry.value).map(|what| of_key(entry.db, &entry.key, &what)),
@@ -158,7 +158,7 @@ pub struct FileReader<R> {
 
 /// Converts a DUMP payload from another server to an older RDB type where that loses nothing. Does not verify the
 /// checksum. Fails if kvorum cannot store the value.
-pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
+pub(crate) fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
     let (value, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
     Ok(payload(&translate(value, u16::from_le_bytes([footer[0], footer[1]]))?))
 }

@@ -9,7 +9,7 @@ use super::super::{
     Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, describe_unportable, exceeds_valkey, kinds, save, stream,
     unportable_type,
 };
-use super::{INDEX_FIELD, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT, VALKEY_MAGIC};
+use super::{INDEX_FIELD, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_SELECT, VALKEY_MAGIC};
 use crate::codec::{Decode, Encode};
 use crate::storage::Object;
 use crate::storage::streams::StreamObject;
@@ -20,7 +20,7 @@ pub(in crate::storage) use large::{Items, Outline};
 const BUFFER_FLUSH_BYTES: usize = 256 * 1024;
 
 /// Writes an RDB file. The header gets the oldest version that supports all values, so `finish` may rewrite it.
-pub struct FileWriter<W> {
+pub(crate) struct FileWriter<W> {
     out: W,
     /// `None` in a fragment, or if checksums are disabled.
     checksum: Option<u64>,
@@ -34,7 +34,7 @@ pub struct FileWriter<W> {
 
 /// The summary of a finished fragment, which `end_splice` merges into the main writer.
 #[derive(Encode, Decode)]
-pub struct FragmentEnd {
+pub(crate) struct FragmentEnd {
     version: u16,
     unportable: Option<(String, u64)>,
 }
@@ -46,29 +46,29 @@ fn header(version: u16) -> Vec<u8> {
 
 impl<W: Write> FileWriter<W> {
     /// Starts a file. If `checksum` is false, the file ends with a checksum of 0.
-    pub fn new(out: W, checksum: bool) -> io::Result<Self> {
+    pub(crate) fn new(out: W, checksum: bool) -> io::Result<Self> {
         Ok(Self { checksum: checksum.then_some(0), gathered: header(VERSION), ..Self::fragment(out) })
     }
 
     /// Starts a fragment: a sequence of keys that another writer will [`splice`](Self::splice) into its file.
-    pub fn fragment(out: W) -> Self {
+    pub(crate) fn fragment(out: W) -> Self {
         let (gathered, dialect) = (Vec::new(), Dialect::Redis);
         Self { out, checksum: None, gathered, db: None, version: VERSION, dialect, unportable: None }
     }
 
     /// Flushes and ends a fragment.
-    pub fn end_fragment(mut self) -> io::Result<FragmentEnd> {
+    pub(crate) fn end_fragment(mut self) -> io::Result<FragmentEnd> {
         self.flush().map(|()| FragmentEnd { version: self.version, unportable: self.unportable })
     }
 
     /// Appends the next bytes of a fragment.
-    pub fn splice(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn splice(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.gathered.extend_from_slice(bytes);
         self.flush_if_large()
     }
 
     /// Must be called after the last bytes of a fragment.
-    pub fn end_splice(&mut self, end: FragmentEnd) {
+    pub(crate) fn end_splice(&mut self, end: FragmentEnd) {
         (self.db, self.version) = (None, self.version.max(end.version));
         if let Some((first, count)) = end.unportable {
             self.unportable.get_or_insert((first, 0)).1 += count;
@@ -77,22 +77,22 @@ impl<W: Write> FileWriter<W> {
 
     /// Sets the server for which [`object`](Self::object) and `begin_items` encode values.
     #[must_use]
-    pub fn with_dialect(self, dialect: Dialect) -> Self {
+    pub(crate) fn with_dialect(self, dialect: Dialect) -> Self {
         Self { dialect, ..self }
     }
 
     /// Returns the RDB version that the values written so far need.
-    pub fn version(&self) -> u16 {
+    pub(crate) fn version(&self) -> u16 {
         self.version
     }
 
     /// Describes the first value that Redis cannot load, and counts such values.
-    pub fn unportable(&self) -> Option<&(String, u64)> {
+    pub(crate) fn unportable(&self) -> Option<&(String, u64)> {
         self.unportable.as_ref()
     }
 
     /// Returns a warning if [`object`](Self::object) has written a value that Redis cannot load.
-    pub fn portability_warning(&self) -> Option<String> {
+    pub(crate) fn portability_warning(&self) -> Option<String> {
         let (first, count) = self.unportable.as_ref()?;
         Some(format!(
             "only kvorum can load this RDB file, because of {count} of its keys, such as {first}. \
@@ -117,7 +117,7 @@ impl<W: Write> FileWriter<W> {
         Output::new(&mut self.gathered, false)
     }
 
-    pub fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+    pub(crate) fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         self.gathered.push(OP_AUX);
         let mut out = self.output();
         out.string(name);
@@ -125,14 +125,14 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    pub fn library(&mut self, text: &[u8]) -> io::Result<()> {
+    pub(crate) fn library(&mut self, text: &[u8]) -> io::Result<()> {
         self.gathered.push(OP_FUNCTION);
         self.output().string(text);
         self.flush_if_large()
     }
 
     /// Writes an FT.CREATE or FT.ALIASADD.
-    pub fn index(&mut self, command: &[Vec<u8>]) -> io::Result<()> {
+    pub(crate) fn index(&mut self, command: &[Vec<u8>]) -> io::Result<()> {
         let mut value = Vec::new();
         let mut out = Output::new(&mut value, false);
         command.iter().for_each(|word| out.string(word));
@@ -141,27 +141,18 @@ impl<W: Write> FileWriter<W> {
 
     /// Like `finish`, for an output that cannot seek. The version in the header may be too low, which only kvorum's
     /// reader tolerates.
-    pub fn end_stream(mut self) -> io::Result<()> {
+    pub(crate) fn end_stream(mut self) -> io::Result<()> {
         self.gathered.push(OP_END);
         self.flush()?;
         self.out.write_all(&self.checksum.unwrap_or(0).to_le_bytes())
     }
 
-    pub fn select(&mut self, db: Db) -> io::Result<()> {
+    pub(crate) fn select(&mut self, db: Db) -> io::Result<()> {
         if self.db != Some(db) {
             self.db = Some(db);
             self.gathered.push(OP_SELECT);
             self.output().length(u64::from(db.0));
         }
-        self.flush_if_large()
-    }
-
-    /// Writes a hint for the loader: the number of keys in the selected database, and how many of them have an expiry.
-    pub fn sizes(&mut self, keys: u64, expires: u64) -> io::Result<()> {
-        self.gathered.push(OP_RESIZE);
-        let mut out = self.output();
-        out.length(keys);
-        out.length(expires);
         self.flush_if_large()
     }
 
@@ -181,7 +172,7 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    pub fn object(
+    pub(crate) fn object(
         &mut self,
         key: &[u8],
         expires_at: Option<UnixMs>,
@@ -206,7 +197,7 @@ impl<W: Write> FileWriter<W> {
     }
 
     /// Writes a key whose `value` is already encoded as a type byte and body. Panics if `value` is empty.
-    pub fn encoded(&mut self, key: &[u8], expires_at: Option<UnixMs>, value: &[u8]) -> io::Result<()> {
+    pub(crate) fn encoded(&mut self, key: &[u8], expires_at: Option<UnixMs>, value: &[u8]) -> io::Result<()> {
         let (form, body) = value.split_first().expect("a value has a form");
         self.expiry(expires_at);
         self.version = self.version.max(kinds::file_version(*form));
@@ -234,7 +225,7 @@ impl<W: Write + Seek> FileWriter<W> {
     }
 
     /// Writes the end marker and checksum, and corrects the version in the header.
-    pub fn finish(mut self) -> io::Result<W> {
+    pub(crate) fn finish(mut self) -> io::Result<W> {
         self.gathered.push(OP_END);
         self.flush()?;
         self.correct_version()?;

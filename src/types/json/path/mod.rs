@@ -42,14 +42,14 @@ pub use query::Path;
 
 use super::{Object, Value};
 
-pub const PATH_MAX_BYTES: usize = 64 << 10;
+pub(crate) const PATH_MAX_BYTES: usize = 64 << 10;
 /// Maximum nesting depth of filters, parentheses, prefix operators, arguments and literals.
-pub const NESTING_MAX: usize = 32;
-pub const PATTERN_MAX_BYTES: usize = 4 << 10;
+pub(crate) const NESTING_MAX: usize = 32;
+pub(crate) const PATTERN_MAX_BYTES: usize = 4 << 10;
 /// Maximum evaluation steps per command. A step is about the work of visiting one node.
-pub const STEPS_MAX: usize = 50_000_000;
+pub(crate) const STEPS_MAX: usize = 50_000_000;
 /// Maximum memory for the matches and computed values of one command.
-pub const MEMORY_MAX_BYTES: usize = 256 << 20;
+pub(crate) const MEMORY_MAX_BYTES: usize = 256 << 20;
 
 /// The child positions that lead from the root to a node.
 pub type Location = SmallVec<[usize; 6]>;

@@ -12,10 +12,10 @@ pub(super) const VALUE_BYTES: usize = 32;
 const CLONE_STEPS: usize = 6;
 
 pub(super) struct Operand<'v> {
-    pub values: Matches<'v>,
-    pub shape: Shape,
+    pub(crate) values: Matches<'v>,
+    pub(crate) shape: Shape,
     /// Whether the values were computed, rather than matched or given as literals.
-    pub is_computed: bool,
+    pub(crate) is_computed: bool,
 }
 
 /// Determines when an operation that expects a collection treats the operand's values as the elements of an array.

@@ -44,7 +44,7 @@ impl<'p> Path<'p> {
     }
 
     /// Returns whether the path uses the legacy syntax, for which commands reply with a single result.
-    pub fn is_legacy(&self) -> bool {
+    pub(crate) fn is_legacy(&self) -> bool {
         self.legacy
     }
 
@@ -53,7 +53,7 @@ impl<'p> Path<'p> {
     }
 
     /// Returns whether the path consists only of single names and indexes, and so has at most one match.
-    pub fn is_static(&self) -> bool {
+    pub(crate) fn is_static(&self) -> bool {
         self.segments().is_some_and(walk::is_static)
     }
 
@@ -69,7 +69,7 @@ impl<'p> Path<'p> {
 
     /// Splits a path that ends in `.name` or `["name"]`, but not in `..name`, into its parent and the name. The
     /// parent's `text` is still that of the whole path.
-    pub fn split_last_name(&self) -> Option<(Self, &str)> {
+    pub(crate) fn split_last_name(&self) -> Option<(Self, &str)> {
         match self.segments()? {
             [.., Segment::Descendants, _] => None,
             [parent @ .., Segment::Name(name)] => Some((Self { body: Body::Segments(parent.into()), ..*self }, name)),

@@ -28,9 +28,9 @@ pub(super) enum Segment<'p> {
 
 #[derive(Clone, Debug)]
 pub(super) struct Slice {
-    pub start: i64,
-    pub end: i64,
-    pub step: std::num::NonZeroUsize,
+    pub(crate) start: i64,
+    pub(crate) end: i64,
+    pub(crate) step: std::num::NonZeroUsize,
 }
 
 #[derive(Clone, Debug)]

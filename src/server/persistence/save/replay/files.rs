@@ -11,18 +11,18 @@ use crate::storage::aof::manifest;
 
 /// A set of append-only files, all of which exist.
 #[derive(Debug)]
-pub struct AofFiles {
+pub(crate) struct AofFiles {
     /// The manifest, or the only file.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// The total size of the files.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The files, in replay order.
-    pub parts: Vec<PathBuf>,
+    pub(crate) parts: Vec<PathBuf>,
 }
 
 impl AofFiles {
     /// Finds the files in a directory, given `appenddirname` and `appendfilename`. Fails if the set is incomplete.
-    pub fn find(dir: &Path, dirname: &str, filename: &str) -> Result<Option<Self>, (PathBuf, ReplayError)> {
+    pub(crate) fn find(dir: &Path, dirname: &str, filename: &str) -> Result<Option<Self>, (PathBuf, ReplayError)> {
         let (folder, single, manifest_name) = (dir.join(dirname), dir.join(filename), format!("{filename}.manifest"));
         let manifest = folder.join(&manifest_name);
         // A path that cannot be checked counts as present, so that the I/O error is reported.
@@ -45,7 +45,7 @@ impl AofFiles {
     }
 
     /// Returns the files that a manifest lists. Fails if one is missing.
-    pub fn of_manifest(path: &Path) -> Result<Self, ReplayError> {
+    pub(crate) fn of_manifest(path: &Path) -> Result<Self, ReplayError> {
         Self::measured(path, listed(path)?)
     }
 

@@ -13,7 +13,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 
 use self::dataset::{Dataset, Failure};
-pub use self::files::AofFiles;
+pub(crate) use self::files::AofFiles;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::server::dispatch::renames;
 use crate::server::import::arguments::{adapt_valkey, normalize, valkey_follow_ups, valkey_rounding};
@@ -25,7 +25,7 @@ use crate::storage::rdb::file::{FileError, FileReader, Record, has_magic};
 use crate::types::{Db, text};
 
 #[derive(Debug, thiserror::Error)]
-pub enum ReplayError {
+pub(crate) enum ReplayError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -52,7 +52,7 @@ pub enum ReplayError {
     InFile { name: String, cause: Box<ReplayError> },
 }
 
-pub trait Observer {
+pub(crate) trait Observer {
     /// Reports the bytes replayed from all files so far, and the current number of keys.
     fn progress(&mut self, bytes: u64, keys: u64);
 
@@ -72,7 +72,7 @@ pub trait Observer {
 }
 
 /// A replay in progress. All methods block.
-pub struct Replay<'o> {
+pub(crate) struct Replay<'o> {
     dataset: Dataset,
     observer: &'o mut dyn Observer,
     /// `aof-load-truncated`
@@ -87,7 +87,7 @@ pub struct Replay<'o> {
 }
 
 impl<'o> Replay<'o> {
-    pub fn new(
+    pub(crate) fn new(
         encoding: &EncodingSettings,
         tolerates_truncation: bool,
         observer: &'o mut dyn Observer,
@@ -103,7 +103,7 @@ impl<'o> Replay<'o> {
         })
     }
 
-    pub fn files(&mut self, files: &AofFiles) -> Result<(), ReplayError> {
+    pub(crate) fn files(&mut self, files: &AofFiles) -> Result<(), ReplayError> {
         for (path, number) in files.parts.iter().zip(1..) {
             let file = File::open(path).map_err(ReplayError::from);
             let replayed = file.and_then(|file| self.file(file, number == files.parts.len()));
@@ -113,7 +113,7 @@ impl<'o> Replay<'o> {
     }
 
     /// Replays one file. Only the last one may be truncated.
-    pub fn file(&mut self, mut input: impl Read, is_last: bool) -> Result<(), ReplayError> {
+    pub(crate) fn file(&mut self, mut input: impl Read, is_last: bool) -> Result<(), ReplayError> {
         const MAGIC_MAX_BYTES: u64 = 9;
         let mut start = Vec::new();
         input.by_ref().take(MAGIC_MAX_BYTES).read_to_end(&mut start)?;
@@ -143,7 +143,7 @@ impl<'o> Replay<'o> {
     }
 
     /// Writes the data to an anonymous RDB file in `directory`, and frees its memory.
-    pub fn finish(self, directory: &Path) -> Result<File, ReplayError> {
+    pub(crate) fn finish(self, directory: &Path) -> Result<File, ReplayError> {
         let write = || {
             let mut file = self.dataset.write(tempfile::tempfile_in(directory)?)?;
             file.rewind().map(|()| file)

@@ -116,7 +116,7 @@ impl<R: Read> FileReader<R> {
     /// Makes the reader split large collections and strings into parts of at least `part_bytes`, except for the last
     /// part. Streams, module values, expiring hashes that need conversion, compressed strings and compact encodings
     /// such as listpacks are not split. A key's record holds the first part; [`Self::next_part`] returns the rest.
-    pub fn in_parts(self, part_bytes: usize) -> Self {
+    pub(crate) fn in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, splits_all: true, ..self }
     }
 
@@ -126,12 +126,12 @@ impl<R: Read> FileReader<R> {
     }
 
     /// Returns whether the last key has another part.
-    pub fn has_part(&self) -> bool {
+    pub(crate) fn has_part(&self) -> bool {
         self.rest.is_some()
     }
 
     /// Returns the last key's next part, encoded as a value of the same type. `next_record` skips any unread parts.
-    pub fn next_part(&mut self) -> FileResult<Option<&[u8]>> {
+    pub(crate) fn next_part(&mut self) -> FileResult<Option<&[u8]>> {
         match self.rest.take() {
             None => return Ok(None),
             Some(Rest::String { bytes, part_bytes }) => self.take_string_part(bytes, part_bytes)?,
