@@ -159,7 +159,7 @@ lint-dependencies:
 lint-clippy:
 	scripts/cargo clippy --release --locked --all-targets --quiet -- -D warnings
 lint-rustdoc:
-	RUSTDOCFLAGS="-D warnings" scripts/cargo doc --release --locked --no-deps --lib --quiet
+	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" scripts/cargo doc --release --locked --no-deps --lib --document-private-items --quiet
 # Without debug information, like the server, so that both use the same compiled dependencies.
 lint-fuzz:
 	cargo check --manifest-path fuzz/Cargo.toml --config profile.release.debug=false --release --locked --quiet
@@ -228,7 +228,7 @@ faults-slots: setup build ## fail points while slots migrate (SLOT_ROUNDS=300), 
 	for defect in take-early take-back-on-timeout take-back-on-no; do tests/faults/slots --planted $$defect --rounds 20; done
 
 .PHONY: faults-planted
-faults-planted: setup build ## show that the fault tests find five planted defects
+faults-planted: setup ## show that the fault tests find five planted defects
 	tests/faults/run --planted acknowledge --rounds 60 $(ARGS)
 	tests/faults/run --planted read --rounds 60 $(ARGS)
 	tests/faults/run --planted repeat --rounds 20 $(ARGS)

@@ -204,5 +204,5 @@ fn the_shortcut_agrees_with_the_planner() {
             shortcuts += 1;
         }
     }
-    assert!(shortcuts > 1000);
+    assert!(shortcuts > 100 * modes(&routers).len());
 }

@@ -108,6 +108,8 @@ fn every_setting_round_trips_another_value() {
     let password = ConfigFile::new("secret\n");
     for spec in SETTINGS {
         let other = match spec.kind {
+            // It has only one value.
+            _ if spec.name == "cross-shard-transactions" => continue,
             Kind::Bool => if spec.default == "yes" { "no" } else { "yes" }.to_owned(),
             Kind::Int { max, .. } if spec.default != max.to_string() => max.to_string(),
             Kind::Int { min, .. } => min.to_string(),

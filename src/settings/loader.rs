@@ -47,6 +47,7 @@ impl Loader {
                 name: name.to_owned(),
                 value: if spec.sensitive { SECRET.to_owned() } else { excerpt(text) },
                 reason: match spec.kind {
+                    _ if super::removed::remedy(setting, text).is_some() => reason,
                     Kind::Special { .. } => format!("{}; {allowed}", excerpt(&reason)),
                     _ => allowed,
                 },

@@ -54,7 +54,7 @@ class Connection(Client):
 
     def record(self, key, action, words):
         """Sends one command and returns its reply, which may be an error. Raises if the connection is lost."""
-        recorder, expects_fence = self.recorder, self.recorder.expects_fence
+        recorder = self.recorder
         operation = {"client": self.id, "key": key, "invoked_ns": time.monotonic_ns(), "node": self.node.address, "action": action}
         try:
             reply = self.pipeline([[words[0], key, *words[1:]]])[0]
@@ -66,7 +66,7 @@ class Connection(Client):
         self._add(operation, recorder._outcome(reply), words)
         if not isinstance(reply, ReplyError):
             self.failed.clear()
-        elif expects_fence and str(reply).startswith("ERR outcome unknown"):
+        elif str(reply).startswith("ERR outcome unknown"):
             self.failed.append(operation)
             recorder.unknown.append(operation)
         return reply
@@ -83,12 +83,10 @@ class Connection(Client):
 class Recorder:
     """Clients, and what they did and saw."""
 
-    def __init__(self, nodes, seed: int, think_s: float, knows_time: bool, expects_fence=True):
+    def __init__(self, nodes, seed: int, think_s: float, knows_time: bool):
         self.nodes, self.think_s = list(nodes), think_s
         # Whether lifetimes are as long here as for the nodes.
         self.knows_time = knows_time
-        # Whether the feature level in force fences failed writes.
-        self.expects_fence = expects_fence
         self.stop = threading.Event()
         self.operations, self.acknowledged, self.unknown = [], [], []
         # Error replies and lost connections, counted by their text.

@@ -4,8 +4,6 @@ import os
 
 from harness import info, wait_until
 
-# The first feature level at which a failed write is fenced.
-FENCE_LEVEL = 7
 LAST_RELEASE_LEVEL, BUILD_LEVEL = 8, 9
 # The faults that can strike one cluster twice.
 DURING_UPGRADE = ("stall", "long_stall", "kill", "terminate", "pause", "isolate", "one_way", "reset", "loss", "kill_all")

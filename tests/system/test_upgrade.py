@@ -236,7 +236,7 @@ def test_node_by_node(tmp_path, cluster, server, engine):
         upgrade.work()
         upgrade.mark("upgraded")
 
-    recorder = Recorder(made.nodes, seed=1, think_s=0.01, knows_time=True, expects_fence=True)
+    recorder = Recorder(made.nodes, seed=1, think_s=0.01, knows_time=True)
     terms = Terms(made.nodes)
     terms.start()
     recorder.start()

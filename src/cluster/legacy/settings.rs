@@ -31,7 +31,7 @@ pub(in crate::cluster) fn effective(state: &ClusterState, own: &Settings) -> BTr
     values
 }
 
-/// Returns whether nodes of the last release may still obey `cross-shard-transactions no`. Splitting their only shard
+/// Returns whether nodes of the last release may still apply `cross-shard-transactions no`. Splitting their only shard
 /// would make them refuse requests with keys of several slots.
 pub(in crate::cluster) fn forbids_transactions(state: &ClusterState) -> bool {
     let stored = state.settings.get(Setting::CrossShardTransactions.spec().name);

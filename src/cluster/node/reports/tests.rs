@@ -25,8 +25,9 @@ fn a_report_carries_the_health() {
 
 #[test]
 fn a_starting_node_of_the_last_release_may_omit_the_health() {
+    const VERSION_BYTES: usize = 1;
     let (bytes, health) = (encode(&report()).unwrap(), encode(&report().health).unwrap());
-    let read: Report = decode(&bytes[..bytes.len() - health.len()]).unwrap();
+    let read: Report = decode(&bytes[..bytes.len() - (health.len() - VERSION_BYTES)]).unwrap();
     assert_eq!((read.process, read.clock_ahead_ms, read.health), (7, -8, Health::default()));
 }
 
