@@ -7,7 +7,7 @@
 //! RUSTC_BOOTSTRAP=1 cargo fuzz run request_parser -- -max_total_time=600
 //! ```
 
-#![allow(dead_code, unused_imports, reason = "much of these layers is used only by the higher ones")]
+#![allow(unused, reason = "much of these layers is used only by the higher ones")]
 
 #[path = "../../src/bus/mod.rs"]
 pub mod bus;

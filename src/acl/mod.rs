@@ -1,7 +1,7 @@
 //! Users and their permissions, in the rule language of Redis's ACL, and the check of a request against them.
 //!
 //! [`Users`] has a [`User`] for each name. A user has passwords and [`Permissions`], which consist of one or more
-//! [`Selector`]s. A request is allowed if a single selector allows all of it: its command, databases, keys and
+//! [`Selector`](selector::Selector)s. A request is allowed if a single selector allows all of it: its command, databases, keys and
 //! channels. `needs` derives these from the command table. A rejected request yields a `Denial`, which ACL LOG records.
 //!
 //! This layer is pure computation. **`server/dispatch/authorize.rs` checks every request**, on the client's node.

@@ -59,7 +59,7 @@ impl Group {
     }
 
     /// Attaches a standalone group to a bus, so that members can be added. They must use the default
-    /// [`Timing`](super::Timing). Not cancel-safe.
+    /// `Timing`. Not cancel-safe.
     pub async fn join(&self, bus: &Arc<Bus>) -> Result<(), GroupError> {
         let Some(direct) = self.direct.as_ref().filter(|_| self.member().is_none()) else { return Ok(()) };
         // No other leader's lease depends on a sole voter, so it needs no quiet period.

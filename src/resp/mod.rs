@@ -23,7 +23,7 @@ mod reply;
 pub(crate) mod samples;
 
 pub use buffer::ReplyBuffer;
-pub(crate) use parser::ProtocolError;
+pub use parser::ProtocolError;
 pub use parser::{ParseLimits, Parsed, RequestParser};
 pub(crate) use reader::ReplyReader;
 pub use reply::{Protocol, Reply};

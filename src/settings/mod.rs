@@ -47,6 +47,8 @@ pub use error::{LoadError, Place, RewriteError, SettingError};
 pub(crate) use load::{Flag, Sources};
 pub use page::settings_page;
 pub(crate) use redis::Rename;
+/// Public for the fuzz target.
+pub use redis::syntax as redis_syntax;
 pub(crate) use removed::is_removed;
 pub(crate) use rewrite::{inherit_permissions, replace_file, replace_private_file};
 pub(crate) use spec::SettingSpec;

@@ -154,7 +154,7 @@ impl FloatString {
         self.push(magnitude);
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 

@@ -1,5 +1,6 @@
 """One list of problems, in the status, INFO and the metrics; and the steps that check before they do harm."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -125,9 +126,15 @@ def test_an_unrelated_server_at_a_lost_address_does_not_prevent_recovery(cluster
     assert "takes the place" in recover(asked, server, ["--force"])
 
 
-def test_a_held_level_is_explained(cluster):
-    node = cluster(settings={"max-feature-level": 8}).nodes[0]
-    assert "max-feature-level holds this node at level 8" in str(status(node)["notes"])
+def test_a_held_level_is_explained_and_its_newer_problems_have_no_code(cluster):
+    full, _, asked = cluster(settings={"max-feature-level": 8, "maxclients": 20}).nodes
+    assert "max-feature-level holds this node at level 8" in str(status(asked)["notes"])
+    with contextlib.ExitStack() as stack:
+        first = stack.enter_context(full.client())
+        wait_until("earlier connections are gone", lambda: info(first, "clients")["connected_clients"] == "1")
+        for _ in range(20):
+            stack.enter_context(full.client())
+        wait_for_problem(asked, "unclassified", "maxclients")
 
 
 def test_memory_is_low_before_writes_fail(server):

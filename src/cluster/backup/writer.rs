@@ -1,4 +1,4 @@
-//! Renews, checks and takes over the archive's [lease](super::lease).
+//! Renews, checks and takes over the archive's [lease].
 //!
 //! The file `kvorum-backup-place` records the data directory's *place* when this node was last allowed to write: its
 //! inode, birth time and device, and the boot ID. If any of them differs, the directory may be a copy.

@@ -32,7 +32,7 @@ pub(super) struct Observation {
     /// The bytes received on the node's open connections. `None` once the node has closed them all, which a machine
     /// that loses its power or network does not do.
     pub(super) bytes_in: Option<u64>,
-    /// These five are fields of [`Sender`](crate::pubsub::Sender).
+    /// These five are fields of `pubsub::senders::Sender`.
     pub(super) chunks: u64,
     pub(super) messages: u64,
     pub(super) crashes: u64,

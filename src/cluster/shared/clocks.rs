@@ -1,6 +1,6 @@
 //! The cluster's time. Nodes compare their clocks, so that one wrong clock does no harm.
 //!
-//! Every node periodically polls the voters of the metadata group, and [`clock`](crate::clock) evaluates the responses.
+//! Every node periodically polls the voters of the metadata group, and [`clock`] evaluates the responses.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

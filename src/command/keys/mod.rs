@@ -1,7 +1,7 @@
 //! Generic commands, which work on keys of any type.
 //!
-//! [`basic`] deletes and checks keys, [`expire`] sets and reads expiries, [`transfer`] copies and renames, [`walk`]
-//! finds keys by pattern or at random, and [`object`] reports how values are stored.
+//! [`basic`] deletes and checks keys, [`mod@expire`] sets and reads expiries, [`transfer`] copies and renames, [`walk`]
+//! finds keys by pattern or at random, and [`mod@object`] reports how values are stored.
 
 mod basic;
 mod expire;

@@ -1,7 +1,7 @@
 //! String commands.
 //!
-//! [`set`] writes whole strings, [`read`] reads them, [`edit`] changes parts of them, and [`number`] increments them.
-//! [`compare`] implements conditions on a value, [`bounded`] implements INCREX, and [`lcs`] implements LCS.
+//! [`mod@set`] writes whole strings, [`read`] reads them, [`edit`] changes parts of them, and [`number`] increments them.
+//! [`compare`] implements conditions on a value, [`bounded`] implements INCREX, and [`mod@lcs`] implements LCS.
 
 mod bounded;
 mod compare;

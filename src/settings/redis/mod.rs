@@ -3,7 +3,7 @@
 mod directives;
 mod include;
 mod rewrite;
-pub(crate) mod syntax;
+pub mod syntax;
 
 pub(super) use directives::Progress;
 pub(crate) use directives::Rename;

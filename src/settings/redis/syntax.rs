@@ -7,7 +7,7 @@
 use crate::types::words::split_words;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SyntaxError {
+pub enum SyntaxError {
     #[error("unbalanced quotes: a quote must be closed, and a space must follow the closing quote")]
     Quotes,
     /// Rejected, because Redis would silently drop the rest of the line.
@@ -16,12 +16,12 @@ pub(crate) enum SyntaxError {
 }
 
 /// Splits a file into lines with their line endings.
-pub(crate) fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split_inclusive(|&byte| byte == b'\n')
 }
 
 /// Splits a line into words. A comment has none.
-pub(crate) fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, SyntaxError> {
+pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, SyntaxError> {
     if line.contains(&0) {
         return Err(SyntaxError::Nul);
     }
@@ -35,7 +35,7 @@ pub(crate) fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, SyntaxError> {
 }
 
 /// Quotes a word so that [`words`] reads it back unchanged, anywhere but at the start of a line.
-pub(crate) fn quote(word: &[u8]) -> String {
+pub fn quote(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
     let quotes = if !word.is_empty() && word.iter().all(is_plain) { "" } else { "\"" };
     format!("{quotes}{}{quotes}", word.escape_ascii())

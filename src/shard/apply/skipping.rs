@@ -1,4 +1,4 @@
-//! Skips batches whose [guard](super::guard) fails.
+//! Skips batches whose [guard] fails.
 
 use super::{Execution, guard};
 use crate::command::CommandSpec;

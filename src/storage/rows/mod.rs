@@ -1,7 +1,7 @@
 //! The row engines, which store values as rows (key-value pairs) in RocksDB (`lsm`) or LMDB (`btree`).
 //!
 //! [`RowEngine`] implements every operation once, on top of the trait `store::OrderedStore`, which `lsm` and `btree`
-//! implement. Comments call that store *the files*. [`format`] documents the rows.
+//! implement. Comments call that store *the files*. [`mod@format`] documents the rows.
 //!
 //! # Row design
 //! - The element rows of a collection are keyed by its *version*, a unique number, instead of its key. Deleting a huge

@@ -7,7 +7,7 @@
 //! # Invariants
 //! - An archived entry is applied, and on the disks of a majority.
 //! - A segment continues the archive's end, whose log ID the uploader has in its own log.
-//! - No segment spans a [`Departure`](crate::shard::Departure) or a missing entry: the chain breaks instead.
+//! - No segment spans a `Departure` or a missing entry: the chain breaks instead.
 //! - Every replica keeps the entries that the archive lacks, while its disk has room.
 
 mod images;

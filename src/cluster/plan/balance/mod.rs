@@ -149,7 +149,7 @@ impl Balancer {
 
     /// Makes a plan. Leader changes are kept only if they relieve a node in `for_leaders`, and data moves for load only
     /// if they relieve one in `for_data`. If `for_data` is `None`, no data moves. A plan also relieves the other nodes
-    /// above [`AIM`] where it can, so that none is left just below the threshold.
+    /// above `AIM` where it can, so that none is left just below the threshold.
     fn plan(
         &self,
         view: &View,

@@ -52,8 +52,6 @@ pub(crate) fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
     // As in Redis Cluster, a redirected client's script may use all slots led here. One that declares flags is limited
     // to one slot, unless it has `allow-cross-slot-keys`.
     let is_limited = has(ScriptFlags::DECLARED) && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) && call.has_keys;
-    mode.may_transact()
-        || ((!is_limited || program.source.usage().names_all_keys)
-            && !program.keeps_to_declared_keys
-            && !(call.is_in_block && mode.has_several_engines))
+    let may_leave = !program.keeps_to_declared_keys && (!is_limited || program.source.usage().names_all_keys);
+    mode.may_transact() || (may_leave && !(call.is_in_block && mode.has_several_engines))
 }
