@@ -25,6 +25,12 @@ fn instant(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
         return milliseconds(seconds).map(UnixMs).ok_or(FORMS);
     }
     if let Some(span) = text.strip_suffix("ago") {
+        // humantime joins digits across spaces, and would read `1 30m` as 130 minutes.
+        let words = span.split_whitespace().collect::<Vec<_>>();
+        let is_digit = |it: char| it.is_ascii_digit();
+        if words.windows(2).any(|pair| pair[0].ends_with(is_digit) && pair[1].starts_with(is_digit)) {
+            return Err(FORMS);
+        }
         let span_ms = humantime::parse_duration(span).ok().and_then(|span| i64::try_from(span.as_millis()).ok());
         return span_ms.and_then(|ms| now.0.checked_sub(ms)).map(UnixMs).ok_or(FORMS);
     }
@@ -108,6 +114,7 @@ mod tests {
             "",
             "ago",
             "5 ago",
+            "1 30m ago",
             "1773480413",
             "2026-03-14",
             "2026-02-30 09:26 UTC",

@@ -68,6 +68,7 @@ pub(super) fn is_stable(state: &ClusterState, survey: &Survey) -> bool {
 pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
     let Some(before) = state.sharding.count.choice() else { return };
     let facts = facts(state, survey);
+    // A change in the number of nodes is the operator's choice, so it may split any cluster.
     if facts.nodes != before.nodes || (is_stable(state, survey) && (before.shards > 1 || !forbids_transactions(state)))
     {
         state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));

@@ -65,8 +65,6 @@ pub(crate) struct SlotMove {
     pub(crate) to: Option<ShardId>,
 }
 
-impl SlotMove {}
-
 /// A shard's actual and ideal share of the ring.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[cfg(test)]
