@@ -37,8 +37,12 @@ PLANTED = {
     "guard-without-watches": (("transfer",), (Skews,)),
 }
 ROUNDS_TO_FIND = 100
-# This bug needs slow scripts. `sweeps_stop_at_a_lock` in src/shard/locks/tests.rs plants it in `make test`.
-RARELY_HIT = {"sweep-past-lock": [pytest.mark.slow]}
+RARELY_HIT = {
+    # This bug needs slow scripts. `sweeps_stop_at_a_lock` in src/shard/locks/tests.rs plants it in `make test`.
+    "sweep-past-lock": [pytest.mark.slow],
+    # This one needs a narrow race, which a slow server seldom has. test_cross_shard_transactions.py forces it with a fail point.
+    "guard-without-watches": [pytest.mark.slow],
+}
 
 
 def long_groups():
