@@ -46,7 +46,7 @@ def test_a_large_shard_splits_unless_the_number_is_pinned(cluster):
 
 @pytest.mark.slow
 def test_an_upgraded_cluster_keeps_its_shards(cluster):
-    cluster = cluster(shards=3, settings={"io-threads": 1}, start=False)
+    cluster = cluster(shards="auto", settings={"io-threads": 1}, start=False)
     make_old(cluster.nodes, program_of_level(5))
     cluster.start().wait_healthy()
     stop_all(cluster)
