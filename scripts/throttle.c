@@ -160,6 +160,8 @@ static double enforce_quota(int process, clockid_t cpu_clock, double now_s) {
 }
 
 static void supervise(int listener, int process, clockid_t cpu_clock) {
+    /* The default slack would add 50 µs to each sync. */
+    prctl(PR_SET_TIMERSLACK, 1);
     for (;;) {
         double now_s = read_s(CLOCK_MONOTONIC);
         double wait_s = min(release_due(listener, now_s), enforce_quota(process, cpu_clock, now_s));
