@@ -244,11 +244,13 @@ failover: setup build ## kill and pause leaders: 50 rounds of kill -9, 100 of SI
 simulate: setup-build ## simulate raft groups under seeded faults (SIMULATIONS=500)
 	KVORUM_SIMULATIONS=$(SIMULATIONS) scripts/cargo-tests test --release --locked --lib seeded_faults -- --nocapture $(ARGS)
 
-.PHONY: bench bench-search bench-transactions bench-shards bench-backup bench-planner bench-balance
+.PHONY: bench bench-quick bench-search bench-transactions bench-shards bench-backup bench-planner bench-balance
 # All published results come from the same program, built as a single codegen unit whatever the number of cores.
 bench bench-scaling bench-search bench-transactions bench-shards bench-large: export CODEGEN_UNITS := 1
-bench: setup build ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
+bench: setup $(if $(KVORUM_BIN),,build) ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
 	benches/compare/run.py $(ARGS)
+bench-quick: setup $(if $(KVORUM_BIN),,build) ## three minutes on all engines and three nodes, beside an earlier build (ARGS="--before EARLIER_KVORUM")
+	benches/compare/run.py --only quick $(ARGS)
 bench-search: setup $(if $(KVORUM_BIN),,build) ## vectors beside VSIM, faiss and Kvrocks, and text beside FTS5 and tantivy; writes the pages in benches/search
 	python3 -m venv $(CACHE)/search-bench
 	$(CACHE)/search-bench/bin/pip install --quiet --requirement benches/search/requirements.txt

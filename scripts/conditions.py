@@ -22,14 +22,13 @@ WINDOW_BYTES = 4 << 20
 
 
 @functools.cache
-def throttle() -> Path:
-    """Compiles `throttle.c`, once for each version of its source."""
-    source = Path(__file__).with_name("throttle.c")
-    program = cache_dir() / f"throttle-{hashlib.sha256(source.read_bytes()).hexdigest()[:16]}"
-    with alone("throttle"):
+def compiled(source: Path) -> Path:
+    """Compiles a C program, once for each version of its source."""
+    program = cache_dir() / f"{source.stem}-{hashlib.sha256(source.read_bytes()).hexdigest()[:16]}"
+    with alone(source.stem):
         if not program.exists():
             unfinished = program.with_suffix(".new")
-            subprocess.run(["cc", "-O1", "-Wall", "-o", unfinished, source], check=True, timeout=300)
+            subprocess.run(["cc", "-O2", "-Wall", "-o", unfinished, source, "-lm"], check=True, timeout=300)
             unfinished.rename(program)
     return program
 
@@ -80,7 +79,7 @@ class Conditions(ctypes.Structure):
 
     def prefix(self) -> list[str]:
         """The command that runs a program under these conditions."""
-        return [str(throttle()), f"/proc/{os.getpid()}/fd/{self.descriptor}"]
+        return [str(compiled(Path(__file__).with_name("throttle.c"))), f"/proc/{os.getpid()}/fd/{self.descriptor}"]
 
 
 class Uplink:

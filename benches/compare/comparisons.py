@@ -63,7 +63,6 @@ HEADLINES = {
 }
 COMPARISONS = HEADLINES | {
     "sharded": Comparison("cluster-plain", SHARDED, (VALKEY,), "three nodes, 8 shards, plain client", REPLICATED),
-    "always": Comparison("always", HASH, DURABLE, "`hash`", "Valkey or Redis, all with `appendfsync always`"),
     "no-log": Comparison("no-log", HASH, PLAIN, "`hash` with `appendonly no`", NO_PERSISTENCE),
     "families-hash": Comparison("families", HASH, PLAIN, "`hash`", NO_PERSISTENCE),
     "families-lsm": Comparison("families", LSM, PLAIN, "`lsm`", NO_PERSISTENCE),

@@ -111,17 +111,21 @@ class Bench:
     pipelines: list[int]
     commands: list[str] | None = None
     directory: str | None = None
+    # An earlier build of kvorum.
+    before: str | None = None
     stack: ExitStack = field(default_factory=ExitStack)
     peers: set[str] = field(default_factory=set)
 
-    def new_directory(self, stack: ExitStack) -> str:
-        return stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=self.directory))
+    def new_directory(self, stack: ExitStack, parent: str | None = None) -> str:
+        return stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=parent or self.directory))
 
     @contextmanager
-    def server(self, name: str, settings: dict[str, str] | None = None) -> Iterator[Server]:
+    def server(
+        self, name: str, settings: dict[str, str] | None = None, parent: str | None = None, sync_ms: float = 0
+    ) -> Iterator[Server]:
         """A running server. A log is synced every second, unless the settings say otherwise."""
         with ExitStack() as stack:
-            directory = self.new_directory(stack)
+            directory = self.new_directory(stack, parent)
             if name in ENGINE_OF:
                 server = Server("kvorum", directory, EVERYSEC | (settings or {}), ENGINE_OF[name])
             else:
@@ -129,6 +133,8 @@ class Bench:
                 self.peers.add(f"{name.split()[0]} {'.'.join(map(str, peers.version(kind)))}")
                 named = EVERYSEC if name in (VALKEY_AOF, REDIS_AOF) else {}
                 server = (Kvrocks if name == KVROCKS else Server)(kind, directory, named | (settings or {}))
+            if sync_ms:
+                server.impose(sync_ms=sync_ms)
             stack.callback(server.kill)
             yield server.start()
 
@@ -152,6 +158,12 @@ class Bench:
             lambda: all(field_of(each, "replication", "master_link_status") == "up" for each in replicas),
         )
         return Contender(VALKEY, [primary, *replicas])
+
+
+def leader_first(nodes: list[Server]) -> list[Server]:
+    """The nodes of a cluster with one shard."""
+    ((_, _, leader),) = leader_ports(nodes[0])
+    return sorted(nodes, key=lambda node: node.port != leader)
 
 
 def tag_for_each_leader(node: Server) -> list[str]:

@@ -12,9 +12,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median, quantiles
 
-from harness import Client, leader_ports
+from harness import Client
 
-from compare.contenders import Bench, Contender
+from compare.contenders import Bench, Contender, leader_first
 from compare.results import HASH, VALKEY, VALKEY_AOF, Table
 from compare.workload import WITHIN_S, Failed
 
@@ -112,9 +112,7 @@ def servers(bench: Bench, peer: str, settings: dict[str, str]) -> list[Contender
 
 
 def three_nodes(bench: Bench, threads: str) -> Contender:
-    nodes = bench.cluster(1, settings={"io-threads": threads}).nodes
-    ((_, _, leader),) = leader_ports(nodes[0])
-    return Contender(HASH, sorted(nodes, key=lambda node: node.port != leader))
+    return Contender(HASH, leader_first(bench.cluster(1, settings={"io-threads": threads}).nodes))
 
 
 def measure(bench: Bench) -> Table:

@@ -6,12 +6,14 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from statistics import median
 
+from compare import commands
 from compare.comparisons import COMPARISONS, HEADLINES, Row
 from compare.paired import Estimate
+from compare.pairs import BUILDS, DEFAULTS, STANDALONE
 from compare.plot import plot
 from compare.results import HASH, RESIDENT, VALKEY, Origin, Results, Section, Table
-from compare.sections import SECTIONS
-from compare.targets import ELSEWHERE, targets
+from compare.sections import PUBLISHED, SECTIONS
+from compare.targets import ELSEWHERE, Paired, command_costs, paired, targets
 
 FOLDER = "benches/compare"
 WORKLOAD = "redis-benchmark with 50 clients and 64-byte values, on the same machine as the servers"
@@ -31,6 +33,11 @@ COMMANDS_IN_WORDS = {
     "SCRIPT_2": "a script on two keys",
 }
 MEMORY_SECTIONS = ("memory", "memory-disk")
+COMMAND_COSTS = (
+    "The peers are Valkey and Redis, and all servers have `appendfsync everysec`. The size is the number of elements in a "
+    f"value, or of keys. A long string has {commands.BYTES_PER_ELEMENT} times as many bytes. One client sends pipelines of "
+    f"{commands.PIPELINE}. A run lasts {commands.SHARE:.0%} of the time above, and background work after it is not counted."
+)
 SIGNIFICANCE = (
     '"Not significant" means that the 95 % confidence interval includes the target, or that there were fewer than the '
     "six rounds that such an interval needs."
@@ -116,9 +123,34 @@ def figures_table(figures: Table) -> str:
     )
 
 
+def paired_table(rows: list[Paired]) -> str:
+    lines = []
+    for target, ours, theirs in rows:
+        assert isinstance(target.figure, Estimate)
+        sign = "≤" if target.is_upper else "≥"
+        limit = "" if target.limit is None else f"{sign} {target.limit:g}: {target.state}"
+        sides = [(run.rate, run.cpu_us, run.p50_ms, run.p99_ms) for run in (ours, theirs)]
+        figures = [f"{number(one)} / {number(other)}" for one, other in zip(*sides, strict=True)]
+        lines.append([target.what, f"**{target.figure.value:.2f}**", interval(target.figure), limit, *figures])
+    return table(["measurement", "ratio", "interval", "target", "requests/s", "CPU µs", "p50 ms", "p99 ms"], lines)
+
+
+def paired_parts(results: Results, name: str) -> list[str]:
+    """The table of the defaults or of two builds, and nothing for other sections."""
+    if not (rows := paired(results, name, [*DEFAULTS, *BUILDS])):
+        return []
+    if costs := command_costs(results, name):
+        worst, ours, theirs = costs[0]
+        what = f"the cheaper peer's CPU ÷ kvorum's, for the worst command: {worst.what}"
+        rows.append(Paired(worst._replace(what=what), ours, theirs))
+    return [paired_table(rows)]
+
+
 def section_parts(results: Results, name: str) -> list[str]:
     section, kind = results[name], SECTIONS[name]
-    parts = [f"## {kind.title}", paragraph(kind.text), provenance(name, section)]
+    parts = [f"## {kind.title}", paragraph(kind.text), provenance(name, section), *paired_parts(results, name)]
+    if costs := command_costs(results, name):
+        parts += ["### Ratio: the cheaper peer's CPU ÷ kvorum's", paragraph(COMMAND_COSTS), paired_table(costs)]
     for key, comparison in COMPARISONS.items():
         if comparison.section == name and (rows := comparison.rows(results)):
             parts.append(f"### Ratio: {comparison.title}")
@@ -175,14 +207,14 @@ def summary_parts(results: Results) -> list[str]:
 
 def results_page(results: Results) -> str:
     introduction = (
-        f"Written by `make bench`; do not edit. The load is {WORKLOAD}. Cells with two figures show kvorum's / the "
-        "peer's. A ratio is the median of the rounds' ratios, CPU time is per request, and the last column is the size of "
+        f"Written by `make bench`; do not edit. The usual load is {WORKLOAD}. Cells with two figures show kvorum's / the "
+        "peer's. A ratio is the median of the rounds' ratios, CPU time is per request, and `requests` is the size of "
         "one run. See the [method](README.md)."
     )
     parts = ["# kvorum beside Valkey, Redis and Kvrocks", paragraph(introduction), "## Targets", *target_parts(results)]
     for name in filter(results.__contains__, SECTIONS):
         parts += section_parts(results, name)
-    if missing := [f"`{name}`" for name in SECTIONS if name not in results]:
+    if missing := [f"`{name}`" for name in PUBLISHED if name not in results]:
         parts += ["## Not measured", paragraph(f"These sections have no results: {', '.join(missing)}.")]
     return "\n\n".join(parts) + "\n"
 
@@ -200,7 +232,7 @@ def build_parts(results: Results) -> list[str]:
     """The builds behind the performance page, and the resolution of its ratios."""
     shown = [comparison.section for comparison in SUMMARIZED] + list(MEMORY_SECTIONS)
     builds = dict.fromkeys(results[name].origin.build for name in shown if name in results)
-    text = f"The figures on this page are from build {' and build '.join(builds)}."
+    text = f"The figures below are from build {' and build '.join(builds)}."
     if rows := [row for comparison in SUMMARIZED for row in comparison.rows(results)]:
         precise = sum(row.rate.is_precise for row in rows)
         text += f" Of the {len(rows)} measured ratios, {precise or 'none'} can resolve a difference of 5 %."
@@ -210,6 +242,9 @@ def build_parts(results: Results) -> list[str]:
 def performance_page(page: str, results: Results) -> str:
     memory = {server: row for name in MEMORY_SECTIONS if name in results for server, row in results[name].table.items()}
     page = with_block(page, "build", build_parts(results))
+    if defaults := paired_parts(results, "defaults"):
+        defaults += [paragraph(SECTIONS["defaults"].text), provenance("defaults", results["defaults"])]
+    page = with_block(page, "defaults", defaults)
     page = with_block(page, "throughput", summary_parts(results))
     return with_block(page, "memory", [figures_table(memory)] if memory else [])
 
@@ -224,11 +259,25 @@ def headline_parts(results: Results) -> list[str]:
     return [table(["kvorum's requests per second", "typical command", "worst command"], lines), paragraph(text)] if lines else []
 
 
+def default_parts(results: Results) -> list[str]:
+    rates = [target for target, _, _ in paired(results, "defaults", STANDALONE) if not target.is_upper]
+    if not rates:
+        return []
+    text = (
+        "Above 1, kvorum is faster. By default it syncs every write before the reply, as Valkey does with `appendfsync "
+        "always`. The 1 ms syncs are simulated. Pipelines are those of 50 clients, with 16 requests each. The client shares "
+        f"the machine: {results['defaults'].origin.machine}."
+    )
+    lines = ([each.what, f"{each.value:.2f}"] for each in rates)
+    return [table(["requests per second on one server", "ratio"], lines), paragraph(text)]
+
+
 def readme(page: str, results: Results) -> str:
     memory = []
     if "memory" in results:
         ours, theirs = (results["memory"].table[name][RESIDENT] for name in (HASH, VALKEY))
         memory = [f"A million 64-byte strings take {ours:.0f} MB of resident memory; Valkey needs {theirs:.0f} MB."]
+    page = with_block(page, "defaults", default_parts(results))
     return with_block(with_block(page, "throughput", headline_parts(results)), "memory", memory)
 
 

@@ -21,11 +21,13 @@ Table = dict[str, dict[str, float]]
 
 
 class Run(NamedTuple):
-    """One run of redis-benchmark against one contender."""
+    """One run of a load against one contender."""
 
     rate: float
     p99_ms: float
     cpu_us: float
+    # Only `load.c` reports it.
+    p50_ms: float = 0
 
 
 @dataclass

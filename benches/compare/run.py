@@ -6,6 +6,7 @@ otherwise 77 if one was skipped because its peer is unavailable. A missed target
 """
 
 import argparse
+import os
 import subprocess
 import sys
 import tempfile
@@ -22,8 +23,8 @@ from peers import Unavailable
 from compare import pages, results
 from compare.contenders import Bench, cpu_seconds_of_others
 from compare.results import Origin, Section
-from compare.sections import SECTIONS
-from compare.workload import COMMANDS, KEYS
+from compare.sections import PUBLISHED, QUICK, SECTIONS
+from compare.workload import COMMANDS
 
 PIPELINES = [1, 16]
 
@@ -43,36 +44,46 @@ def depths(text: str) -> list[int]:
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", type=names(SECTIONS), default=list(SECTIONS), help=f"of {', '.join(SECTIONS)}")
-    parser.add_argument("--rounds", type=int, default=15, help="paired rounds (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=2, help="of an average run (default: %(default)s)")
+    parser.add_argument("--only", type=names(SECTIONS), default=PUBLISHED, help=f"of {', '.join(SECTIONS)}")
+    parser.add_argument("--rounds", type=int, help="paired rounds (default: by section, mostly 15)")
+    parser.add_argument("--seconds", type=float, help="of an average run (default: by section, mostly 2)")
     parser.add_argument("--dir", help="where the servers keep their data (default: the cache directory)")
     parser.add_argument("--build", help="what the pages call the build (default: the commit, or KVORUM_BIN's hash)")
     parser.add_argument("--pages-only", action="store_true", help="measure nothing; write the pages from results.json")
     trial = parser.add_argument_group("trials", "These options write to a new directory instead of the repository.")
     trial.add_argument("--trial", action="store_true", help="with the standard workload")
-    trial.add_argument("--keys", type=int, default=KEYS, help="default: %(default)s")
+    trial.add_argument("--keys", type=int, help="default: by section, mostly a million")
+    trial.add_argument("--before", metavar="PATH", help=f"an earlier build of kvorum, for the section {QUICK}")
     trial.add_argument("--commands", type=names(COMMANDS), help=f"of {', '.join(COMMANDS)}")
     trial.add_argument("--pipelines", type=depths, default=PIPELINES, help="default: 1,16")
     options = parser.parse_args()
-    if options.rounds < 1 or not 0 < options.seconds <= 60:
-        parser.error("--rounds must be at least 1, and --seconds above 0 and at most 60")
-    if options.keys < 1000 or not all(1 <= depth <= 1000 for depth in options.pipelines):
+    if options.rounds is not None and options.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    if options.seconds is not None and not 0 < options.seconds <= 60:
+        parser.error("--seconds must be above 0 and at most 60")
+    if (options.keys is not None and options.keys < 1000) or not all(1 <= depth <= 1000 for depth in options.pipelines):
         parser.error("--keys must be at least 1000, and --pipelines from 1 to 1000")
     if options.dir and not Path(options.dir).is_dir():
         parser.error(f"no directory at {options.dir}")
-    options.trial |= options.keys != KEYS or options.commands is not None or options.pipelines != PIPELINES
+    if (QUICK in options.only) != bool(options.before):
+        parser.error(f"--only {QUICK} and --before need each other")
+    if options.before and not (Path(options.before).is_file() and os.access(options.before, os.X_OK)):
+        parser.error(f"no program at {options.before}")
+    options.trial |= bool(options.keys or options.commands or options.before) or options.pipelines != PIPELINES
     if options.trial and options.pages_only:
         parser.error("--pages-only cannot be a trial")
     return options
 
 
 def measure(name: str, options: argparse.Namespace, build: str) -> Section:
-    directory = options.dir or str(cache_dir())
-    bench = Bench(options.keys, options.rounds, options.seconds, options.pipelines, options.commands, directory)
+    kind, directory = SECTIONS[name], options.dir or str(cache_dir())
+    sizes = (options.keys or kind.keys, options.rounds or kind.rounds, options.seconds or kind.seconds)
+    # A server runs in its own directory.
+    before = options.before and os.path.abspath(options.before)
+    bench = Bench(*sizes, options.pipelines, options.commands, directory, before)
     begun, others = time.monotonic(), cpu_seconds_of_others()
     with bench.stack:
-        measured = SECTIONS[name].measure(bench)
+        measured = kind.measure(bench)
     took_s, host = time.monotonic() - begun, machine()
     load = round(max(0, cpu_seconds_of_others() - others) / took_s, 2)
     print(f"  {took_s:.0f} s; other processes used {load:.0%} of a core", flush=True)
@@ -106,6 +117,8 @@ def main() -> int:
         try:
             results.merge(folder / "results.json", name, measure(name, options, build))
             write_pages(folder)
+            for part in pages.paired_parts(results.load(folder / "results.json"), name):
+                print(part, flush=True)
         except Unavailable as error:
             print(f"SKIPPED {name}: {error}", file=sys.stderr)
             status = status or CANNOT_RUN

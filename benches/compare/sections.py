@@ -1,11 +1,13 @@
 """The sections of the benchmark, in the order in which they run and appear."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
-from compare import delays, few_clients, footprint, queues, throughput, waitaof
+from compare import delays, few_clients, footprint, pairs, queues, throughput, waitaof
 from compare.contenders import Bench
 from compare.results import Case, Table
+from compare.workload import KEYS
 
 
 class Kind(NamedTuple):
@@ -16,6 +18,10 @@ class Kind(NamedTuple):
     text: str
     # Whether its table holds medians of rounds.
     has_rounds: bool = False
+    # The defaults of the options with these names.
+    rounds: int = 15
+    seconds: float = 2
+    keys: int = KEYS
 
 
 STRINGS = "Strings with 16-byte keys and 64-byte values. Bytes per key exclude the empty server."
@@ -24,7 +30,26 @@ THREE_NODES = (
     "can lose acknowledged writes. All use `appendfsync always`, and CPU time is that of all three servers. "
     "kvorum has `read-policy lease`, because Valkey does not confirm its reads either."
 )
+# The section that needs `--before`, and is never published.
+QUICK = "quick"
 SECTIONS = {
+    "defaults": Kind(
+        pairs.defaults,
+        "The defaults",
+        "The load comes from `load.c`, with 64-byte values. Pipelines are those of 50 clients, with 16 requests each. "
+        "The rows with `read-index`, the default, have three nodes and one shard.",
+        rounds=9,
+        seconds=0.5,
+        keys=100_000,
+    ),
+    QUICK: Kind(
+        partial(pairs.measure, pairs.BUILDS),
+        "This build ÷ an earlier one",
+        "Each server has just been loaded with new keys. Pipelines are those of 50 clients, with 16 requests each. "
+        "Three nodes have one shard and `read-policy read-index`.",
+        rounds=6,
+        seconds=0.3,
+    ),
     "hash": Kind(
         throughput.in_memory,
         "In memory",
@@ -86,7 +111,6 @@ SECTIONS = {
         "and writes to a fifth of `--keys`; `results.json` records both.",
         has_rounds=True,
     ),
-    "always": Kind(throughput.always, "A sync for every write", "Each row uses the faster of Valkey and Redis."),
     "no-log": Kind(throughput.no_log, "Without a log", "No server writes to disk."),
     "families": Kind(throughput.families, "Other commands", "The rest of redis-benchmark's default tests."),
     "memory": Kind(footprint.memory, "Memory, a million keys", f"{STRINGS} The peers have no persistence."),
@@ -110,3 +134,4 @@ SECTIONS = {
         "CPU µs per pop in ten passes, each of which pushes and pops a million elements. The cost should not rise.",
     ),
 }
+PUBLISHED = [name for name in SECTIONS if name != QUICK]

@@ -4,9 +4,11 @@ from collections.abc import Callable
 from statistics import median
 from typing import NamedTuple
 
-from compare.comparisons import COMPARISONS, Row
+from compare.commands import SIZE
+from compare.comparisons import COMPARISONS, DURABLE, Row, medians
 from compare.few_clients import MANY_THREADS_RATIO, ONE_THREAD_RATIO
-from compare.paired import Estimate, combine
+from compare.paired import Estimate, combine, ratio
+from compare.pairs import Pair
 from compare.queues import QUEUES, REPLICATED
 from compare.results import (
     CLUSTER,
@@ -21,6 +23,7 @@ from compare.results import (
     STORED,
     VALKEY,
     Results,
+    Run,
 )
 from compare.throughput import NINE, NINE_LOADED, THREE
 from compare.waitaof import CPU_RATIO, MANY_CLIENTS, ONE_CLIENT
@@ -100,6 +103,8 @@ COST = (
     ("% of a core for 256 idle shards, standalone", "idle", MANY_SHARDS, IDLE_CPU, None, True, 3),
     ("% of a core for 256 idle shards, busiest of three nodes", "idle-cluster", MANY_SHARDS, IDLE_CPU, None, True, 3),
 )
+# The least that the cheaper peer's CPU time divided by kvorum's may be, for any command.
+WORST_COMMAND = 0.7
 ELSEWHERE = (
     "`make bench` does not measure three further targets. With more data than memory (`make bench-large`), "
     "GET should reach half the disk's random-read rate, and a slow disk read should not delay other clients. "
@@ -145,6 +150,38 @@ def speed(results: Results, name: str, statistic: str, selection: str, limit: fl
     figure = combine(max if is_p99 else min, figures)
     worst = rows[[each.value for each in figures].index(figure.value)]
     return Target(what, is_p99, limit, figure, f"{worst.command}, pipeline {worst.pipeline}" if len(rows) > 1 else "")
+
+
+class Paired(NamedTuple):
+    """A case of `pairs.py` or `commands.py`: its ratio, and the medians of kvorum and of the other side."""
+
+    target: Target
+    ours: Run
+    theirs: Run
+
+
+def paired(results: Results, section: str, pairs: list[Pair]) -> list[Paired]:
+    cases = {case.command: case for case in results[section].cases} if section in results else {}
+    found = []
+    for pair in pairs:
+        for goal in pair.goals:
+            if case := cases.get(pair.case_name(goal)):
+                is_latency, sides = goal.load.arrivals_per_s > 0, case.runs.values()
+                figure = ratio(*([run.p50_ms if is_latency else run.rate for run in runs] for runs in sides))
+                found.append(Paired(Target(case.command, is_latency, goal.limit, figure), *map(medians, sides)))
+    return found
+
+
+def command_costs(results: Results, section: str) -> list[Paired]:
+    """The cheaper peer's CPU time divided by kvorum's, worst first."""
+    found = []
+    for case in results[section].cases:
+        if SIZE in case.command:
+            ours = case.runs[HASH]
+            theirs = min((case.runs[peer] for peer in DURABLE), key=lambda runs: medians(runs).cpu_us)
+            figure = ratio([run.cpu_us for run in theirs], [run.cpu_us for run in ours])
+            found.append(Paired(Target(case.command, False, WORST_COMMAND, figure), medians(ours), medians(theirs)))
+    return sorted(found, key=lambda each: each.target.value or 0)
 
 
 def targets(results: Results) -> list[Target]:

@@ -6,7 +6,7 @@ from statistics import median
 from harness import leader_ports, wait_until
 
 from compare import workload
-from compare.contenders import ALWAYS, NODES, Bench, Contender, tag_for_each_leader
+from compare.contenders import NODES, Bench, Contender, tag_for_each_leader
 from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, SHARDED, VALKEY, VALKEY_AOF, Case, Run, Table
 
 OTHER_COMMANDS = ("LRANGE_300", "LRANGE_500", "LRANGE_600", "PING_INLINE", "PING_MBULK")
@@ -57,10 +57,6 @@ def in_memory(bench: Bench) -> list[Case]:
 
 def on_disk(bench: Bench) -> list[Case]:
     return compare(bench, list(map(bench.standalone, (LSM, KVROCKS, BTREE))), MAIN_COMMANDS)
-
-
-def always(bench: Bench) -> list[Case]:
-    return compare(bench, [bench.standalone(name, ALWAYS) for name in (VALKEY_AOF, HASH, REDIS_AOF)], FEW_COMMANDS)
 
 
 def no_log(bench: Bench) -> list[Case]:

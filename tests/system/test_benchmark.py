@@ -1,16 +1,17 @@
 """`make bench` computes the right statistics, writes truthful pages, and times commands that find their data."""
 
 import re
+import subprocess
 import sys
 from statistics import median
 from xml.etree import ElementTree
 
 import peers
 import pytest
-from harness import ROOT
+from harness import ROOT, kvorum_binary
 
 sys.path.append(str(ROOT / "benches"))
-from compare import pages, paired, results, waitaof, workload
+from compare import commands, loads, pages, paired, pairs, results, waitaof, workload
 from compare.comparisons import HEADLINES
 from compare.contenders import Bench, Contender, field_of
 from compare.results import HASH, REDIS, REDIS_AOF, VALKEY, VALKEY_AOF, Case, Origin, Run, Section
@@ -119,6 +120,28 @@ def test_the_pages_show_losses_and_origins(measured):
     assert [summary.count(text) for text in ("build abc1234", "build def5678", "measured ratios")] == [1, 1, 1]
 
 
+def test_the_defaults_stand_beside_their_targets():
+    def sides(name, *runs):
+        servers = (HASH, VALKEY_AOF, REDIS_AOF)
+        return Case(name, 1, 1000, {server: [run] * 6 for server, run in zip(servers, runs, strict=False)})
+
+    slow, usual, cheap = Run(50, 9, 20, 4), Run(100, 3, 10, 2), Run(90, 3, 5, 2)
+    cases = [sides(pair.case_name(goal), Run(150, 2, 8, 1), usual) for pair in pairs.DEFAULTS for goal in pair.goals]
+    cases += [sides("GET, size 5", cheap, usual, slow), sides("SORT, size 5", slow, usual, cheap)]
+    files = pages.all_files({"defaults": Section(origin(), cases)}, ROOT)
+    summary, readme = files[ROOT / "docs/reference/performance.md"], files[ROOT / "README.md"]
+    for row in (
+        "SET, one client | **1.50** | 1.50 to 1.50 | ≥ 1.2: met | 150 / 100 | 8.00 / 10.0 | 1.00 / 2.00 |",
+        "SET, pipelines | **1.50** | 1.50 to 1.50 | ≥ 2.2: **missed** |",
+        "20,000 a second | **0.50** | 0.50 to 0.50 | ≤ 0.75: met |",
+        "the worst command: SORT, size 5 | **0.25** | 0.25 to 0.25 | ≥ 0.7: **missed** |",
+    ):
+        assert row in summary
+    assert "| GET, size 5 | **2.00** |" in files[ROOT / pages.FOLDER / "RESULTS.md"]
+    assert readme.index("`appendfsync always`: SET") < readme.index("nine GETs") < readme.index("without persistence:")
+    assert "median latency" not in readme
+
+
 def test_links_lead_to_files_and_plots_are_xml(measured):
     files = pages.all_files(measured, ROOT)
     for path, text in files.items():
@@ -161,7 +184,7 @@ def test_gets_and_pops_find_their_data(server, monkeypatch):
     contender = Contender(HASH, [node], tags=["{a}", "{b}"])
     for route in contender.routes():
         workload.fill_strings(route, 500)
-    assert min(workload.run(contender, "GET", 16, 3200, 1000)) > 0
+    assert min(workload.run(contender, "GET", 16, 3200, 1000)[:3]) > 0
     assert [field_of(node, "stats", name) for name in ("keyspace_hits", "keyspace_misses")] == ["3200", "0"]
 
     contender = Contender(HASH, [node])
@@ -171,6 +194,34 @@ def test_gets_and_pops_find_their_data(server, monkeypatch):
     monkeypatch.setattr(workload, "additions", lambda *_: [])
     with pytest.raises(workload.Failed, match="left 0 elements"):
         workload.run(contender, "LPOP", 16, 3200, 1000)
+
+
+@pytest.mark.peer
+def test_the_load_counts_whole_replies_and_fails_on_wrong_ones(server):
+    node = server()
+    contender = Contender(HASH, [node])
+    node.call("SET", "long", b"-\r\n" * 100_000)
+    nested = loads.request("MGET long absent long")
+    for load in (loads.Load([nested], 3, 4), loads.Load([nested], 2, arrivals_per_s=200)):
+        node.call("CONFIG", "RESETSTAT")
+        line = [str(loads.program()), *map(str, (node.port, *load[1:3], 0.1, 1, load.arrivals_per_s))]
+        counted = subprocess.check_output(line, input=nested, timeout=120).split()[0].decode()
+        assert field_of(node, "commandstats", "cmdstat_mget").startswith(f"calls={counted},")
+    for wrong, reply in (("GET absent", "\\$-1"), ("LLEN long", "-WRONGTYPE")):
+        with pytest.raises(workload.Failed, match=f"unexpected reply: {reply}"):
+            loads.run(contender, loads.Load([loads.request(wrong)]), 0.01, 1)
+
+
+@pytest.mark.peer
+def test_the_defaults_and_two_builds_can_be_measured(tmp_path, monkeypatch):
+    monkeypatch.setattr(commands, "SIZES", (40,))
+    monkeypatch.setattr(Contender, "settle", lambda _: None)
+    bench = Bench(1000, 1, 0.01, [1], directory=str(tmp_path), before=kvorum_binary())
+    chosen = [pairs.DEFAULTS[1], pairs.BUILDS[-1]]
+    measured = {"any": Section(origin(), pairs.measure(chosen, bench) + commands.measure(bench))}
+    rows = pages.paired(measured, "any", chosen)
+    assert len(rows) == 4 and rows[0].theirs.p50_ms >= pairs.SLOW_SYNC_MS <= rows[0].ours.p50_ms
+    assert len(pages.command_costs(measured, "any")) == len(commands.COMMANDS)
 
 
 @pytest.mark.peer
