@@ -198,7 +198,7 @@ fn the_shortcut_agrees_with_the_planner() {
     for (name, mode) in modes(&routers) {
         for spec in table::all().filter(|spec| !matches!(spec.handler, Handler::Server(_))) {
             let args = [spec.name, "a", "BY", "w*", "LIMIT", "0", "1"].map(str::as_bytes);
-            let Some(routed) = plan::one_key(mode.router, spec, &args) else { continue };
+            let Some(routed) = plan::one_key(mode.router, spec, || slot_of(args[1])) else { continue };
             let plan = plan::command(&mode, &Case { mode, facts: "" }.footprint(&args, false), ReadPolicy::Lease);
             assert!(matches!(plan, Plan::Shard(planned) if planned == routed), "{} in mode {name}", spec.name);
             shortcuts += 1;

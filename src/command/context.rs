@@ -14,7 +14,7 @@ use crate::storage::{
 };
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
-use crate::types::{ClockStep, Db, Slot, SlotSet, UnixMs};
+use crate::types::{ClockStep, Db, SlotSet, UnixMs};
 
 /// Settings that handlers use. Except for `events`, a write sees the same values on every replica, because
 /// `one_shard` does not change and the others come from the log.
@@ -43,6 +43,8 @@ pub struct ReadContext<'a> {
     /// a write, as in a logged script.
     pub level: Level,
     pub shared: &'a Shared,
+    /// The address of the command's probable key, if prefetching has computed it.
+    pub known: Option<&'a Address<'a>>,
     /// Random generator for reads such as RANDOMKEY. In a logged script, it is the same on every replica.
     pub rng: Cell<Rng>,
     pub hits: Cell<u64>,
@@ -63,7 +65,7 @@ impl<'a> ReadContext<'a> {
 
     #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
-        Address::new(self.db, key)
+        Address::with_known(self.db, key, self.known)
     }
 
     #[inline]
@@ -95,7 +97,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Looks up a string, counting a hit or a miss.
-    #[inline]
+    #[inline(always)]
     pub fn string(&self, key: &[u8]) -> StorageResult<Option<StringValue<'a>>> {
         let at = self.at(key).touching(self.touch);
         Ok(self.count(self.engine(at).string(at, self.now)?))
@@ -185,8 +187,8 @@ pub struct WriteContext<'a> {
     /// The log entry's feature level. Options that were introduced at a later level are treated as unknown.
     pub level: Level,
     pub shared: &'a Shared,
-    /// The first argument and its hash slot, if the slot has already been computed.
-    pub(crate) first_argument: Option<(&'a [u8], Slot)>,
+    /// The address of the command's probable key, if prefetching has computed it.
+    pub(crate) known: Option<&'a Address<'a>>,
     /// Seeded from the log entry, so it is the same on every replica.
     pub rng: &'a mut Rng,
     /// Set by a multi-key command that changed only this key. With `None`, all declared write keys count as changed.
@@ -215,7 +217,7 @@ impl<'a> WriteContext<'a> {
             now,
             level,
             shared,
-            first_argument: None,
+            known: None,
             rng,
             only_changed: None,
             dirty: 0,
@@ -236,7 +238,7 @@ impl<'a> WriteContext<'a> {
 
     #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
-        Address::with_known(self.db, key, self.first_argument)
+        Address::with_known(self.db, key, self.known)
     }
 
     #[inline]

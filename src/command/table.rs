@@ -120,7 +120,7 @@ fn word(bytes: &[u8]) -> u64 {
 }
 
 /// Looks up a command by name, ignoring case.
-#[inline]
+#[inline(always)]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     let asked = Start::of(name);
     let table = &**TABLE;

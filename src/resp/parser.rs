@@ -260,7 +260,8 @@ impl RequestParser {
     }
 
     /// Clears the arguments, and frees the memory left by an unusually large request.
-    fn forget_args(&mut self) {
+    #[inline]
+    pub(crate) fn forget_args(&mut self) {
         self.args.clear();
         if self.args.capacity() > RETAINED_MAX {
             self.args = Vec::new();

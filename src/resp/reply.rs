@@ -333,7 +333,7 @@ impl<'a> Reply<'a> {
         self.raw(b"\r\n");
     }
 
-    #[inline]
+    #[inline(always)]
     fn length_line(&mut self, marker: u8, length: usize) {
         // Fast path for lengths below 100, which are appended in one piece.
         match u8::try_from(length) {
@@ -343,6 +343,7 @@ impl<'a> Reply<'a> {
         }
     }
 
+    #[inline(never)]
     fn number_line(&mut self, marker: u8, value: impl itoa::Integer) {
         let mut number = itoa::Buffer::new();
         self.out.push(marker);

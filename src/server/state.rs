@@ -229,7 +229,7 @@ impl Server {
     }
 
     /// Returns the error with which a write must be rejected now, or `None` if it may proceed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write_refusal(
         &self,
         write @ (spec, _, args): Write<'_>,

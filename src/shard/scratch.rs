@@ -69,6 +69,7 @@ impl Scratch {
                     now,
                     level,
                     shared: &self.shared,
+                    known: None,
                     rng: Cell::new(Rng::new(0)),
                     hits: Cell::default(),
                     misses: Cell::default(),

@@ -86,6 +86,7 @@ impl Client {
                     now: self.now,
                     level: self.level,
                     shared: &self.shared,
+                    known: None,
                     rng: Cell::new(Rng::new(self.entry)),
                     hits: Cell::new(0),
                     misses: Cell::new(0),

@@ -141,7 +141,7 @@ fn accept_comparison(cursor: &mut Cursor<'_>, level: Level) -> Option<Comparison
     accepted.map(|(_, comparison)| comparison)
 }
 
-#[inline]
+#[inline(always)]
 fn store(ctx: &mut WriteContext<'_>, key: &[u8], value: &[u8], expiry: Expiry) -> StorageResult<()> {
     ctx.set_string(key, value, expiry)?;
     ctx.notify(EventClass::String, "set", key);

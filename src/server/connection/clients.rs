@@ -22,7 +22,43 @@ use crate::types::NodeId;
 const NAME_BYTES: usize = 128;
 
 /// The state of a connection that other tasks may read and change.
+///
+/// The fields up to `watched_keys` serve every request, and are adjacent so that they share two cache lines.
+#[repr(C)]
 pub struct Client {
+    killed: AtomicBool,
+    pub monitor: AtomicBool,
+    /// The client has authenticated, or no password was required when it connected or sent RESET.
+    pub authenticated: AtomicBool,
+    pub(crate) no_touch: AtomicBool,
+    /// The client is in a blocking command.
+    pub waits: AtomicBool,
+    /// The client is reported as blocked: it is in a blocking command, or its request is suspended, as in a pause.
+    pub blocked: AtomicBool,
+    /// `CLIENT CAPA redirect`.
+    pub(crate) follows_redirects: AtomicBool,
+    /// The client is loading a backup (`RESTORING BEGIN`), and is never redirected.
+    pub(crate) restores: AtomicBool,
+    /// Receives replies, and wakes the connection's task.
+    pub mailbox: Arc<Mailbox>,
+    /// The client's subscriptions, and the pushes that its connection has not taken yet.
+    pub(crate) inbox: Arc<Inbox>,
+    /// Time of the last activity, in ms since the Unix epoch.
+    pub(crate) active_ms: AtomicI64,
+    /// Bytes of requests that wait to be parsed or executed.
+    pub(crate) query_bytes: AtomicUsize,
+    /// Free capacity of the request buffer.
+    pub(crate) query_free_bytes: AtomicUsize,
+    /// Bytes of replies that wait to be sent.
+    pub(crate) output_bytes: AtomicUsize,
+    pub(crate) bytes_in: AtomicU64,
+    pub(crate) bytes_out: AtomicU64,
+    pub commands: AtomicU64,
+    /// The address of the last command's spec, which saves the index lookup when a command is repeated.
+    last_spec: AtomicUsize,
+    /// Index of the last command in the command table, plus one; 0 before the first command.
+    pub(crate) last_command: AtomicUsize,
+    pub(crate) watched_keys: AtomicUsize,
     pub id: u64,
     pub peer: Peer,
     /// The server's address. For a client of the Unix socket, the server's port on the loopback address.
@@ -30,52 +66,24 @@ pub struct Client {
     pub(crate) fd: i32,
     /// Connection time, in ms since the Unix epoch.
     pub(crate) created_ms: i64,
-    /// Time of the last activity, in ms since the Unix epoch.
-    pub(crate) active_ms: AtomicI64,
     pub db: AtomicU16,
     /// The RESP version: 2 or 3.
     pub protocol: AtomicU8,
-    /// The client has authenticated, or no password was required when it connected or sent RESET.
-    pub authenticated: AtomicBool,
     pub(crate) login: Mutex<Login>,
     pub(crate) no_evict: AtomicBool,
-    pub(crate) no_touch: AtomicBool,
-    /// `CLIENT CAPA redirect`.
-    pub(crate) follows_redirects: AtomicBool,
-    /// Index of the last command in the command table, plus one; 0 before the first command.
-    pub(crate) last_command: AtomicUsize,
-    /// The address of the last command's spec, which saves the index lookup when a command is repeated.
-    last_spec: AtomicUsize,
     /// The last subcommand, in upper case. It may belong to a command before the last one.
     pub(crate) last_subcommand: Mutex<Option<&'static str>>,
-    /// Bytes of requests that wait to be parsed or executed.
-    pub(crate) query_bytes: AtomicUsize,
-    /// Free capacity of the request buffer.
-    pub(crate) query_free_bytes: AtomicUsize,
     /// Size of the arguments of the client's last CLIENT LIST or CLIENT INFO, reported as `argv-mem`.
     pub(crate) argument_bytes: AtomicUsize,
-    /// Bytes of replies that wait to be sent.
-    pub(crate) output_bytes: AtomicUsize,
     /// This client's contribution to the sum that `maxmemory-clients` limits.
     pub(crate) counted_bytes: AtomicUsize,
-    pub(crate) bytes_in: AtomicU64,
-    pub(crate) bytes_out: AtomicU64,
-    pub commands: AtomicU64,
     /// Commands queued since MULTI, or -1 outside of a transaction.
     pub queued: AtomicI64,
     pub(crate) queued_bytes: AtomicUsize,
-    pub(crate) watched_keys: AtomicUsize,
-    /// The client is reported as blocked: it is in a blocking command, or its request is suspended, as in a pause.
-    pub blocked: AtomicBool,
-    /// The client is in a blocking command.
-    pub waits: AtomicBool,
     /// The handle that cancels the blocking command.
     pub(crate) waiter: Mutex<Option<Arc<Waiter>>>,
-    pub monitor: AtomicBool,
     /// MONITOR lines that the connection has not taken yet.
     pub(crate) feed: Mutex<Vec<u8>>,
-    /// The client's subscriptions, and the pushes that its connection has not taken yet.
-    pub(crate) inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub(crate) tracker: Mutex<Option<Arc<Tracker>>>,
     /// Maps each remote client ID after REDIRECT in the current command or transaction to its node and relay ID.
@@ -83,14 +91,9 @@ pub struct Client {
     /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
     pub replica: OnceLock<RedisReplica>,
-    /// The client is loading a backup (`RESTORING BEGIN`), and is never redirected.
-    pub(crate) restores: AtomicBool,
     /// The client's SHUTDOWN is past its final RDB save, so its connection stays open until the process exits.
     pub(in crate::server) awaits_exit: AtomicBool,
-    killed: AtomicBool,
     pub(crate) labels: Mutex<Labels>,
-    /// Receives replies, and wakes the connection's task.
-    pub mailbox: Arc<Mailbox>,
 }
 
 #[derive(Debug, Default)]
@@ -251,12 +254,16 @@ impl Client {
     /// Records and counts the client's current command.
     #[inline]
     pub(crate) fn note_command(&self, spec: &'static CommandSpec) {
-        let address = std::ptr::from_ref(spec).addr();
-        if self.last_spec.load(Ordering::Relaxed) != address {
-            self.last_spec.store(address, Ordering::Relaxed);
-            self.last_command.store(crate::command::table::index_of(spec) + 1, Ordering::Relaxed);
+        if self.last_spec.load(Ordering::Relaxed) != std::ptr::from_ref(spec).addr() {
+            self.note_other_command(spec);
         }
         self.commands.store(self.commands.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    #[inline(never)]
+    fn note_other_command(&self, spec: &'static CommandSpec) {
+        self.last_spec.store(std::ptr::from_ref(spec).addr(), Ordering::Relaxed);
+        self.last_command.store(crate::command::table::index_of(spec) + 1, Ordering::Relaxed);
     }
 }
 

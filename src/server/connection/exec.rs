@@ -211,7 +211,8 @@ impl Connection {
             let mut dispatcher = Dispatcher::new(&server, &router, clock::now());
             let args = queued.borrowed();
             let (session, batches) = (&mut self.session, &mut self.batches);
-            let mut request = Request { session, batches, spec: queued.spec, args: &args, out: &mut replies };
+            let mut request =
+                Request { session, batches, spec: queued.spec, args: &args, known: None, out: &mut replies };
             let outcome = dispatcher.serve(&mut request, command);
             dispatcher.finish();
             outcome

@@ -11,6 +11,7 @@ mod delays;
 pub(super) mod draining;
 mod exec;
 mod export;
+mod input;
 pub(crate) mod monitor;
 pub(crate) mod peer;
 pub(crate) mod pushes;

@@ -7,10 +7,14 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use crate::command::looked_up_arguments;
-use crate::limits::ARGUMENTS_KEPT_MAX;
+use crate::limits::{ARGUMENTS_KEPT_MAX, LOOK_AHEAD_COMMANDS_MAX};
+use crate::storage::{Address, LookUp};
+use crate::types::Db;
 
 /// The arguments of a request. The inline capacity is enough for an MSET of ten keys.
 pub(super) type Arguments<'a> = SmallVec<[&'a [u8]; 24]>;
+
+pub(super) type LookUps<'a> = SmallVec<[LookUp<'a>; LOOK_AHEAD_COMMANDS_MAX]>;
 
 /// The parsed requests of a connection, as ranges of its input.
 #[derive(Default)]
@@ -25,11 +29,6 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     pub(super) fn is_empty(&self) -> bool {
         self.taken == self.ends.len()
-    }
-
-    /// Returns whether there are no requests, not even dispatched ones.
-    pub(super) fn is_cleared(&self) -> bool {
-        self.ends.is_empty()
     }
 
     /// Returns the number of requests, including dispatched ones.
@@ -79,20 +78,22 @@ impl ReadAhead {
         }
     }
 
-    pub(super) fn first_name<'a>(&self, input: &'a [u8]) -> Option<&'a [u8]> {
-        self.ranges.first().map(|range| &input[range.clone()])
+    /// Returns the name of the first request, if there are several and none has been dispatched.
+    pub(super) fn first_of_several<'a>(&self, input: &'a [u8]) -> Option<&'a [u8]> {
+        (self.taken == 0 && self.len() > 1).then(|| &input[self.ranges[0].clone()])
     }
 
-    /// Guesses each request's first key, and its field or member, from their usual positions. Either may be some other
-    /// argument.
-    pub(super) fn look_ups<'a>(&'a self, input: &'a [u8]) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
-        (0..self.ends.len()).filter_map(move |request| {
-            let start = if request == 0 { 0 } else { self.ends[request - 1] };
-            let ranges = &self.ranges[start..self.ends[request]];
+    /// Appends a lookup for each request. Guesses its first key, and its field or member, from their usual positions.
+    /// Either may be some other argument.
+    pub(super) fn look_ups<'a>(&self, input: &'a [u8], db: Db, look_ups: &mut LookUps<'a>) {
+        let mut start = 0;
+        for &end in &self.ends {
+            let ranges = &self.ranges[std::mem::replace(&mut start, end)..end];
             let argument = |index: usize| ranges.get(index).map(|range| &input[range.clone()]);
-            let (key, member) = looked_up_arguments(argument(0)?);
-            Some((argument(key)?, argument(member)))
-        })
+            let name = argument(0).unwrap_or_default();
+            let (key, member) = looked_up_arguments(name);
+            look_ups.push(LookUp { at: Address::new(db, argument(key).unwrap_or(name)), member: argument(member) });
+        }
     }
 }
 
@@ -107,9 +108,11 @@ mod tests {
         read_ahead.push(|ranges| ranges.extend([0..3, 4..5]));
         read_ahead.push(|ranges| ranges.extend([6..9, 10..11, 12..13]));
         read_ahead.push(|ranges| ranges.push(14..18));
-        assert_eq!(read_ahead.first_name(input), Some(&b"GET"[..]));
-        let look_ups: Vec<_> = read_ahead.look_ups(input).collect();
-        assert_eq!(look_ups, [(&b"a"[..], None), (b"b", Some(&b"1"[..]))]);
+        assert_eq!(read_ahead.first_of_several(input), Some(&b"GET"[..]));
+        let mut look_ups = LookUps::new();
+        read_ahead.look_ups(input, Db(0), &mut look_ups);
+        let look_ups: Vec<_> = look_ups.iter().map(|it| (it.at.key, it.member)).collect();
+        assert_eq!(look_ups, [(&b"a"[..], None), (b"b", Some(&b"1"[..])), (b"PING", None)]);
         let take = |read_ahead: &mut ReadAhead| {
             let mut args = Arguments::new();
             read_ahead.take(input, &mut args);
@@ -117,7 +120,7 @@ mod tests {
         };
         assert_eq!(take(&mut read_ahead).as_slice(), [b"GET".as_slice(), b"a"]);
         assert_eq!(take(&mut read_ahead).as_slice(), [b"SET".as_slice(), b"b", b"1"]);
-        assert!(!read_ahead.is_empty());
+        assert!(!read_ahead.is_empty() && read_ahead.first_of_several(input).is_none());
         assert_eq!(take(&mut read_ahead).as_slice(), [b"PING"]);
         assert!(read_ahead.is_empty());
     }

@@ -10,7 +10,8 @@ use super::buffers::recycle;
 use super::clients::Client;
 use super::delays::DelayWatch;
 use super::export::export;
-use super::read_ahead::{Arguments, ReadAhead};
+use super::input::{Input, OwnedRequest};
+use super::read_ahead::{Arguments, LookUps};
 use super::session::{FlushMark, ReplyMode, Session};
 use super::socket::{End, Socket};
 use super::stream::Stream;
@@ -21,7 +22,7 @@ use crate::limits::{
     COMMANDS_PER_TURN_MAX, HELD_REPLIES_MAX_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, READ_CHUNK_BYTES,
     TURN_MAX_NS,
 };
-use crate::resp::{ParseLimits, Parsed, Protocol, ProtocolError, Reply, ReplyBuffer, RequestParser};
+use crate::resp::{ParseLimits, Parsed, Protocol, ProtocolError, Reply, ReplyBuffer};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Prerequisite, drops_replies};
 use crate::server::dispatch::pending::{How, PendingBatches};
@@ -44,22 +45,15 @@ enum Step {
     Close,
 }
 
-type OwnedRequest = Vec<Vec<u8>>;
-
 pub(super) struct Connection {
     pub(super) server: Arc<Server>,
     pub(super) socket: Socket,
     pub(super) session: Session,
-    pub(super) parser: RequestParser,
-    pub(super) input: Vec<u8>,
+    /// `None` while no request waits to be dispatched.
+    pub(super) input: Option<Box<Input>>,
     /// The routing table with which the commands in `batches` were dispatched.
     pub(super) router: Arc<Router>,
     pub(super) batches: PendingBatches,
-    read_ahead: ReadAhead,
-    /// An inline request that follows those in `read_ahead`.
-    inline: Option<OwnedRequest>,
-    /// A command that waits for the batches, a prerequisite or the end of a pause. It is dispatched first.
-    aside: Option<OwnedRequest>,
 }
 
 /// Serves a connection until it ends. `input` has already been read from it.
@@ -67,16 +61,17 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
     let authenticated = client.authenticated.load(Ordering::Relaxed);
     let mut session = Session::new(Arc::clone(&client), authenticated);
     session.kind = server.kind_of(&client);
+    let input = (!input.is_empty()).then(|| {
+        let mut received = Input::take_spare();
+        received.bytes = input;
+        received
+    });
     let mut connection = Connection {
         socket: Socket::new(&server, &client, stream),
         session,
-        parser: RequestParser::new(),
         input,
         router: server.router(),
         batches: PendingBatches::default(),
-        read_ahead: ReadAhead::default(),
-        inline: None,
-        aside: None,
         server,
     };
     if let Some(name) = connection.server.tls.user_of(&connection.socket.stream)
@@ -90,7 +85,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
         if session.wishes.has_asked {
             Box::pin(export(server, session, socket)).await;
         }
-        let expects_input = connection.input.len() > connection.parser.consumed() || !connection.read_ahead.is_empty();
+        let expects_input = connection.input.as_ref().is_some_and(|input| input.has_unread());
         connection.socket.finish(expects_input).await;
     }
 }
@@ -110,7 +105,9 @@ impl Drop for Connection {
             }
             let _ = self.socket.flush();
         }
-        recycle(std::mem::take(&mut self.input));
+        if let Some(input) = self.input.take() {
+            recycle(input.bytes);
+        }
         recycle(self.socket.output.take_open());
         self.session.unwatch(&self.server);
         self.server.monitors.remove(client);
@@ -146,7 +143,7 @@ impl Connection {
             let done = match step {
                 Step::Drained => match self.flush() {
                     Ok(()) => {
-                        if self.input.is_empty() {
+                        if !self.has_input_bytes() {
                             self.batches.end_pipeline();
                             outage::end_pipeline();
                         }
@@ -190,12 +187,16 @@ impl Connection {
 
     /// Returns whether a step may complete without yielding while more requests follow. Writes are assumed to yield.
     fn may_keep_turn(&self, step: &Step) -> bool {
-        !self.input.is_empty()
+        self.has_input_bytes()
             && match step {
                 Step::Wait(_) | Step::Exec(_) | Step::Await(_) => true,
                 Step::Submit => self.batches.are_read_only(),
                 Step::Drained | Step::Paused | Step::Yield | Step::Close => false,
             }
+    }
+
+    fn has_input_bytes(&self) -> bool {
+        self.input.as_ref().is_some_and(|input| !input.bytes.is_empty())
     }
 
     /// Returns whether the turn has used up its budget of output or time.
@@ -234,13 +235,15 @@ impl Connection {
         if server.cluster.is_some() {
             dispatcher.draw_sample();
         }
-        let step = self.process_requests(&mut dispatcher);
+        let mut input = self.input.take().unwrap_or_else(Input::take_spare);
+        let step = self.process_requests(&mut input, &mut dispatcher);
+        self.input = Some(input);
         self.session.reply_start = usize::MAX;
         if let Some(node) = server.cluster.as_deref() {
             node.forwarding.count_requests(dispatcher.requests, server.redirects(&self.session));
         }
         dispatcher.finish();
-        self.release_input();
+        Input::release(&mut self.input);
         if matches!(step, Step::Drained | Step::Yield) && self.batches.is_empty() {
             self.session.take_pushes(server, &mut self.socket.output);
         }
@@ -255,31 +258,27 @@ impl Connection {
         step
     }
 
-    /// Returns whether nothing is left to do except sending replies, as after most writes. False until `look_ahead` has
-    /// cleared `read_ahead`, which frees the memory of the last requests.
+    /// Returns whether nothing is left to do except sending replies, as after most writes.
     #[inline]
     fn has_nothing_to_do(&self) -> bool {
         let client = &self.session.client;
-        self.input.is_empty()
-            && self.read_ahead.is_cleared()
-            && !self.parser.is_inline()
-            && self.aside.is_none()
-            && self.inline.is_none()
+        self.input.is_none()
             && self.batches.is_empty()
             && !client.inbox.has_pushes()
             && !client.monitor.load(Ordering::Relaxed)
     }
 
-    fn process_requests(&mut self, dispatcher: &mut Dispatcher<'_>) -> Step {
+    fn process_requests(&mut self, input: &mut Input, dispatcher: &mut Dispatcher<'_>) -> Step {
         let mut budget = COMMANDS_PER_TURN_MAX;
         loop {
-            if self.aside.is_none() && self.read_ahead.is_empty() && self.inline.is_some() {
-                self.aside = self.inline.take();
+            if input.aside.is_none() && input.read_ahead.is_empty() && input.inline.is_some() {
+                input.aside = input.inline.take();
                 dispatcher.requests += 1;
             }
-            if let Some(aside) = self.aside.take() {
+            if let Some(aside) = input.aside.take() {
                 let args: Arguments<'_> = aside.iter().map(Vec::as_slice).collect();
-                let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
+                let outcome =
+                    dispatcher.dispatch(&mut self.session, &mut self.batches, (&args, None), &mut self.socket.output);
                 drop(args);
                 self.session.has_prerequisite = false;
                 // A request that needs both a mark and a prerequisite must not lose one while it waits for the other.
@@ -287,40 +286,61 @@ impl Connection {
                     self.session.flush_mark = FlushMark::None;
                 }
                 self.session.client.blocked.store(matches!(outcome, Outcome::Paused), Ordering::Relaxed);
-                if let Some(step) = self.after(outcome, || aside) {
+                if let Some(step) = self.after(outcome, || input.aside = Some(aside)) {
                     return step;
                 }
                 budget = if dispatcher.has_done_much(&self.socket.output) { 0 } else { budget - 1 };
             }
-            while budget > 0 && !self.read_ahead.is_empty() {
-                let mut args = Arguments::new();
-                self.read_ahead.take(&self.input, &mut args);
-                let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
-                dispatcher.requests += 1;
-                if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
-                    let keep = matches!(outcome, Outcome::FlushFirst | Outcome::After(_) | Outcome::Paused);
-                    let kept: OwnedRequest =
-                        if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
-                    drop(args);
-                    if let Some(step) = self.after(outcome, || kept) {
-                        return step;
-                    }
-                }
-                budget = if dispatcher.has_done_much(&self.socket.output) { 0 } else { budget - 1 };
+            if let Some(step) = self.dispatch_parsed(input, dispatcher, &mut budget) {
+                return step;
             }
             if budget == 0 {
                 return if self.batches.is_empty() { Step::Yield } else { Step::Submit };
             }
-            if self.inline.is_none()
-                && let Some(step) = self.look_ahead(dispatcher)
+            if input.inline.is_none()
+                && let Some(step) = self.look_ahead(input)
             {
                 return step;
             }
         }
     }
 
-    /// Maps the outcome of a request to the next step. `None` means to continue with the next request.
-    fn after(&mut self, outcome: Outcome, request: impl FnOnce() -> OwnedRequest) -> Option<Step> {
+    /// Prefetches for the parsed requests, and dispatches up to `budget` of them. Returns the step that one requires.
+    #[inline]
+    fn dispatch_parsed(
+        &mut self,
+        input: &mut Input,
+        dispatcher: &mut Dispatcher<'_>,
+        budget: &mut usize,
+    ) -> Option<Step> {
+        let Input { bytes, read_ahead, aside, .. } = input;
+        let (bytes, mut look_ups) = (&bytes[..], LookUps::new());
+        if read_ahead
+            .first_of_several(bytes)
+            .is_some_and(|name| self.batches.is_empty() && dispatcher.prefetches_for(name))
+        {
+            read_ahead.look_ups(bytes, self.session.db, &mut look_ups);
+            dispatcher.prefetch(&look_ups);
+        }
+        let mut known = look_ups.iter().map(|look_up| &look_up.at);
+        while *budget > 0 && !read_ahead.is_empty() {
+            let mut args = Arguments::new();
+            read_ahead.take(bytes, &mut args);
+            let request = (&args[..], known.next());
+            let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, request, &mut self.socket.output);
+            dispatcher.requests += 1;
+            if let Some(step) = self.after(outcome, || *aside = Some(owned(&args))) {
+                return Some(step);
+            }
+            *budget = if dispatcher.has_done_much(&self.socket.output) { 0 } else { *budget - 1 };
+        }
+        None
+    }
+
+    /// Maps the outcome of a request to the next step. `None` means to continue with the next request. Calls
+    /// `set_aside` if the request must be dispatched again.
+    #[inline(always)]
+    fn after(&self, outcome: Outcome, set_aside: impl FnOnce()) -> Option<Step> {
         Some(match outcome {
             Outcome::Done if self.session.closing => Step::Close,
             // Submit now, so that only this command's reply is skipped.
@@ -328,15 +348,15 @@ impl Connection {
             Outcome::Done => return None,
             Outcome::Submit => Step::Submit,
             Outcome::FlushFirst => {
-                self.aside = Some(request());
+                set_aside();
                 Step::Submit
             }
             Outcome::After(prerequisite) => {
-                self.aside = Some(request());
+                set_aside();
                 Step::Await(prerequisite)
             }
             Outcome::Paused => {
-                self.aside = Some(request());
+                set_aside();
                 self.session.client.blocked.store(true, Ordering::Relaxed);
                 Step::Paused
             }
@@ -346,42 +366,35 @@ impl Connection {
     }
 
     /// Parses the next few requests. Returns the next step if there is no complete request.
-    fn look_ahead(&mut self, dispatcher: &mut Dispatcher<'_>) -> Option<Step> {
+    fn look_ahead(&mut self, input: &mut Input) -> Option<Step> {
         let limits = ParseLimits {
             max_args: crate::limits::MULTIBULK_MAX_ARGS,
             max_bulk_bytes: self.server.limits.bulk_max_bytes.load(Ordering::Relaxed),
             authenticated: self.server.admits(&self.session.client),
         };
-        self.read_ahead.clear();
+        input.read_ahead.clear();
         // A client that keeps sending while it is blocked may never have an empty input buffer.
-        if self.parser.consumed() > READ_CHUNK_BYTES.max(self.input.len() / 2) {
-            self.drop_consumed();
+        if input.parser.consumed() > READ_CHUNK_BYTES.max(input.bytes.len() / 2) {
+            input.drop_consumed();
         }
         // Authentication changes the parser's limits, so until then requests are parsed one at a time.
         let most = if limits.authenticated { LOOK_AHEAD_COMMANDS_MAX } else { 1 };
-        while self.read_ahead.len() < most {
-            if self.read_ahead.try_push(|ranges| self.parser.parse_usual(&self.input, &limits, ranges)) {
+        while input.read_ahead.len() < most {
+            if input.read_ahead.try_push(|ranges| input.parser.parse_usual(&input.bytes, &limits, ranges)) {
                 continue;
             }
-            match self.parser.parse(&self.input, &limits) {
-                Ok(Parsed::Request) if self.parser.is_inline() => {
+            match input.parser.parse(&input.bytes, &limits) {
+                Ok(Parsed::Request) if input.parser.is_inline() => {
                     // An inline request is not a range of the input, so parsing stops until it has been dispatched.
-                    self.inline = Some(self.parser.args(&self.input).map(<[u8]>::to_vec).collect());
+                    input.inline = Some(input.parser.args(&input.bytes).map(<[u8]>::to_vec).collect());
                     break;
                 }
-                Ok(Parsed::Request) => self.read_ahead.push(|ranges| self.parser.ranges_into(ranges)),
-                Ok(Parsed::Incomplete) | Err(_) if !self.read_ahead.is_empty() => break,
+                Ok(Parsed::Request) => input.read_ahead.push(|ranges| input.parser.ranges_into(ranges)),
+                Ok(Parsed::Incomplete) | Err(_) if !input.read_ahead.is_empty() => break,
                 Ok(Parsed::Incomplete) | Err(_) if !self.batches.is_empty() => return Some(Step::Submit),
                 Ok(Parsed::Incomplete) => return Some(Step::Drained),
                 Err(error) => return Some(self.refuse_input(error)),
             }
-        }
-        if self.read_ahead.len() > 1 && self.batches.is_empty() {
-            dispatcher.prefetch(
-                self.session.db,
-                self.read_ahead.first_name(&self.input),
-                self.read_ahead.look_ups(&self.input),
-            );
         }
         None
     }
@@ -447,34 +460,22 @@ impl Connection {
         Ok(())
     }
 
-    /// Removes the dispatched requests from the input buffer.
-    pub(super) fn drop_consumed(&mut self) {
-        let consumed = self.parser.consumed();
-        // Requests in `read_ahead` are ranges of the input, so it must not shift while there are any.
-        if consumed > 0 && self.read_ahead.is_empty() {
-            self.input.drain(..consumed);
-            self.parser.discard(consumed);
-        }
-    }
-
-    /// Returns the input buffer to the pool if it is fully consumed.
-    pub(super) fn release_input(&mut self) {
-        if self.read_ahead.is_empty() && self.parser.consumed() == self.input.len() {
-            self.parser.discard(self.input.len());
-            self.input.clear();
-            recycle(std::mem::take(&mut self.input));
-        }
-    }
-
     pub(super) fn note_buffers(&self) {
         let client = &self.session.client;
-        client.query_bytes.store(self.input.len() - self.parser.consumed(), Ordering::Relaxed);
-        client.query_free_bytes.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
+        let sizes = |input: &Input| (input.unparsed_bytes(), input.bytes.capacity() - input.bytes.len());
+        let (unparsed, free) = self.input.as_deref().map_or((0, 0), sizes);
+        client.query_bytes.store(unparsed, Ordering::Relaxed);
+        client.query_free_bytes.store(free, Ordering::Relaxed);
         client.output_bytes.store(self.socket.output.unsent(), Ordering::Relaxed);
         if self.server.client_memory.is_limited() {
             self.server.note_client_memory(client);
         }
     }
+}
+
+#[inline(never)]
+fn owned(args: &[&[u8]]) -> OwnedRequest {
+    args.iter().map(|arg| arg.to_vec()).collect()
 }
 
 /// Sends an error to a rejected connection. Best effort: does not wait for the socket.

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use tokio::io::AsyncReadExt;
 
 use super::buffers::fresh_buffer;
+use super::input::Input;
 use super::serve::Connection;
 use super::socket::End;
 use crate::limits::{BATCH_TARGET_BYTES, INPUT_ROOM_FACTOR, READ_CHUNK_BYTES, UNAUTHENTICATED_QUERY_MAX_BYTES};
@@ -172,21 +173,22 @@ impl Connection {
 
     /// Reads the available input. After a short read the runtime assumes an empty socket, which saves a system call.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
-        if self.input.capacity() == 0 {
-            self.input = fresh_buffer();
+        let input = self.input.get_or_insert_with(Input::take_spare);
+        if input.bytes.capacity() == 0 {
+            input.bytes = fresh_buffer();
         }
-        self.drop_consumed();
+        input.drop_consumed();
         // A pipeline across shards runs as transactions of several round trips each, so read enough to make them large.
         if self.batches.take_were_many_driven() {
-            self.input.reserve(BATCH_TARGET_BYTES);
+            input.bytes.reserve(BATCH_TARGET_BYTES);
         }
         // Grow the buffer as a large argument arrives, not by its announced length. The steps are large, because
         // unfilled capacity costs no memory, while each reallocation leaves the old buffer to be reclaimed.
-        if self.input.capacity() - self.input.len() < READ_CHUNK_BYTES {
-            let wanted = self.parser.wanted().unwrap_or(0).min(self.input.len() * (INPUT_ROOM_FACTOR - 1));
-            self.input.reserve(wanted.max(READ_CHUNK_BYTES));
+        if input.bytes.capacity() - input.bytes.len() < READ_CHUNK_BYTES {
+            let wanted = input.parser.wanted().unwrap_or(0).min(input.bytes.len() * (INPUT_ROOM_FACTOR - 1));
+            input.bytes.reserve(wanted.max(READ_CHUNK_BYTES));
         }
-        let read = std::pin::pin!(self.socket.stream.read_buf(&mut self.input)).poll(cx);
+        let read = std::pin::pin!(self.socket.stream.read_buf(&mut input.bytes)).poll(cx);
         match read {
             Poll::Ready(Ok(0)) => return Poll::Ready(Err(End::Gone)),
             Poll::Ready(Ok(count)) => {
@@ -200,11 +202,11 @@ impl Connection {
                 return Poll::Ready(Err(End::Gone));
             }
             Poll::Pending => {
-                self.release_input();
+                Input::release(&mut self.input);
                 return Poll::Pending;
             }
         }
-        let kept = self.input.len();
+        let kept = input.bytes.len();
         if kept > self.server.limits.query_bytes.load(Ordering::Relaxed)
             || (kept > UNAUTHENTICATED_QUERY_MAX_BYTES && !self.server.admits(&self.session.client))
         {

@@ -36,8 +36,8 @@ use crate::shard::{Read, may_have_met_expired, serve_unless_cold};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp};
+use crate::types::UnixMs;
 use crate::types::rng::Rng;
-use crate::types::{Db, UnixMs};
 
 /// Work that must finish before a command runs.
 pub(crate) type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
@@ -131,40 +131,39 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// If the first request is a read or a script, loads all requests' keys, fields and members into the CPU caches.
-    pub(crate) fn prefetch<'k>(
-        &mut self,
-        db: Db,
-        name: Option<&[u8]>,
-        look_ups: impl Iterator<Item = (&'k [u8], Option<&'k [u8]>)>,
-    ) {
-        let reads =
-            name.and_then(find).is_some_and(|it| matches!(it.handler, Handler::Read(_)) || it.flags.has(Flags::SCRIPT));
-        if !reads || self.router.is_empty() || self.server.counters.scripts.any_long() {
-            return;
+    /// Returns whether to prefetch for a series of requests that begins with this command. Only reads and scripts use
+    /// the store before they are logged.
+    pub(crate) fn prefetches_for(&self, name: &[u8]) -> bool {
+        find(name).is_some_and(|it| matches!(it.handler, Handler::Read(_)) || it.flags.has(Flags::SCRIPT))
+            && !self.router.is_empty()
+            && !self.server.counters.scripts.any_long()
+    }
+
+    /// Loads keys, fields and members into the CPU caches.
+    pub(crate) fn prefetch(&mut self, look_ups: &[LookUp<'_>]) {
+        if self.router.len() == 1 {
+            return self.prefetch_at(0, look_ups);
         }
-        let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
-            look_ups.map(|(key, member)| LookUp { at: Address::new(db, key), member }).collect();
-        // Handle one shard at a time: move its keys to the front, prefetch them, and remove them from the list.
-        while let Some(first) = look_ups.first() {
-            let position = self.router.position_of(first.at.slot);
-            let count = if self.router.len() == 1 {
-                look_ups.len()
-            } else {
-                let mut count = 0;
-                for index in 0..look_ups.len() {
-                    if self.router.position_of(look_ups[index].at.slot) == position {
-                        look_ups.swap(count, index);
-                        count += 1;
-                    }
+        // Handle one shard at a time: move its keys to the front, and prefetch them.
+        let mut copy = SmallVec::<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]>::from_slice(look_ups);
+        let mut rest = &mut copy[..];
+        while let Some(first) = rest.first() {
+            let (position, mut count) = (self.router.position_of(first.at.slot), 0);
+            for index in 0..rest.len() {
+                if self.router.position_of(rest[index].at.slot) == position {
+                    rest.swap(count, index);
+                    count += 1;
                 }
-                count
-            };
-            self.lock(position);
-            if let Some((_, store)) = &self.store {
-                store.prefetch(&look_ups[..count]);
             }
-            look_ups.drain(..count);
+            self.prefetch_at(position, &rest[..count]);
+            rest = &mut rest[count..];
+        }
+    }
+
+    fn prefetch_at(&mut self, position: usize, look_ups: &[LookUp<'_>]) {
+        self.lock(position);
+        if let Some((_, store)) = &self.store {
+            store.prefetch(look_ups);
         }
     }
 
@@ -186,12 +185,14 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Dispatches one request. A reply that is available immediately is appended to `out`.
+    /// Dispatches one request. A reply that is available immediately is appended to `out`. `known` is the address that
+    /// was prefetched for the request.
+    #[inline(never)]
     pub(crate) fn dispatch(
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
-        args: &[&[u8]],
+        (args, known): (&[&[u8]], Option<&Address<'_>>),
         out: &mut ReplyBuffer,
     ) -> Outcome {
         if batches.is_empty() {
@@ -201,7 +202,7 @@ impl<'s> Dispatcher<'s> {
         let spec = renames::find(args[0]);
         let outcome = match spec {
             Some(spec) if is_ordinary(self.router, session, spec, args) => {
-                self.dispatch_checked(&mut Request { session, batches, spec, args, out })
+                self.dispatch_checked(&mut Request { session, batches, spec, args, known, out })
             }
             _ => self.dispatch_any(session, batches, (spec, args), out),
         };
@@ -243,7 +244,7 @@ impl<'s> Dispatcher<'s> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         match spec.ok_or_else(|| unknown_command(args)).and_then(|spec| self.checked(session, spec, args)) {
-            Ok(spec) => self.dispatch_checked(&mut Request { session, batches, spec, args, out }),
+            Ok(spec) => self.dispatch_checked(&mut Request { session, batches, spec, args, known: None, out }),
             Err(_) if !batches.is_empty() => Outcome::FlushFirst,
             Err(_) if is_http(args[0]) => {
                 let client = &session.client;
@@ -331,7 +332,7 @@ impl<'s> Dispatcher<'s> {
     /// Executes a command that is independent of the pending batches, and buffers its reply until theirs are ready.
     fn serve_and_hold(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let (Request { session, batches, spec, args, .. }, mut out) = (request, ReplyBuffer::default());
-        self.serve(&mut Request { session, batches, spec, args, out: &mut out }, command);
+        self.serve(&mut Request { session, batches, spec, args, known: None, out: &mut out }, command);
         batches.hold(|held| held.append(&mut out));
         full(batches)
     }
@@ -432,7 +433,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin(&self, request: &Request<'_>) {
         self.begin_command(request.session, request.spec, request.args);
     }
@@ -455,7 +456,7 @@ impl<'s> Dispatcher<'s> {
     }
 
     /// Reports a command to CLIENT LIST, the audit trail, client-side caching and MONITOR.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin_command(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
         if spec.keys.is_empty() && (spec.is_flush() || spec.is_swap()) {
@@ -502,13 +503,12 @@ impl<'s> Dispatcher<'s> {
 
     /// Executes a read on this node's replica and appends the reply to `out`, which may be the buffer of held replies.
     /// Returns `None`, without a reply, if the read needs the disk.
-    #[inline]
+    #[inline(never)]
     pub(super) fn read(
         &mut self,
         session: &Session,
         position: usize,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
+        (spec, args, known): (&'static CommandSpec, &[&[u8]], Option<&Address<'_>>),
         out: &mut ReplyBuffer,
     ) -> Option<Outcome> {
         self.lock(position);
@@ -525,6 +525,7 @@ impl<'s> Dispatcher<'s> {
             now: shard.time.of_read(self.now),
             level: Level::in_force(),
             shared,
+            known,
             rng: Cell::new(Rng::new(self.rng.next_u64())),
             hits: Cell::default(),
             misses: Cell::default(),

@@ -74,29 +74,32 @@ enum Item {
     Message,
 }
 
+/// The fields after `requests` come last because a pipeline for one shard never loads their cache lines.
 #[derive(Default)]
+#[repr(C)]
 pub struct PendingBatches {
-    /// The requests for all places, in the order sent.
-    requests: CommandBatch,
+    /// The source of each reply, in request order. Empty as long as all replies come from one part, and so only while
+    /// `held` and `messages` are empty.
+    order: Vec<Item>,
     /// In the order of their first requests.
     parts: SmallVec<[Part; 1]>,
-    /// The batch of each part while several are executed. Otherwise they are empty, and kept to reuse their buffers.
-    batches: Vec<CommandBatch>,
-    /// The source of each reply, in request order. Empty as long as all replies come from one part.
-    order: Vec<Item>,
-    held: ReplyBuffer,
-    messages: Vec<Message>,
-    /// The size of the messages that wait for the batches, if any do.
-    unsent_bytes: Option<usize>,
-    /// Size limit for the replies of one batch; 0 for no limit.
-    replies_max_bytes: usize,
     commands: usize,
     /// Bytes by which the commands may grow the data, beyond their own size.
     growth_bytes: u64,
+    /// Size limit for the replies of one batch; 0 for no limit.
+    replies_max_bytes: usize,
+    /// The size of the messages that wait for the batches, if any do.
+    unsent_bytes: Option<usize>,
+    pub(super) pushes: Option<Box<Pushes>>,
     pub barrier: Barrier,
     were_many_driven: bool,
-    pub(super) pushes: Option<Box<Pushes>>,
     pub(crate) last_publisher: LastPublisher,
+    /// The requests for all places, in the order sent.
+    requests: CommandBatch,
+    /// The batch of each part while several are executed. Otherwise they are empty, and kept to reuse their buffers.
+    batches: Vec<CommandBatch>,
+    held: ReplyBuffer,
+    messages: Vec<Message>,
 }
 
 impl PendingBatches {
@@ -163,7 +166,7 @@ impl PendingBatches {
 
     #[inline]
     pub fn held_bytes(&self) -> usize {
-        self.held.len()
+        if self.order.is_empty() { 0 } else { self.held.len() }
     }
 
     /// Returns whether commands are pending for the shard at `position`.
@@ -181,7 +184,7 @@ impl PendingBatches {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, Routed { position, slot }: Routed, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         self.push_for(Place::Shard(position), spec, db, args);
         if let Some(slot) = slot {
@@ -257,7 +260,7 @@ impl PendingBatches {
         self.parts.iter().position(|part| part.place == place)
     }
 
-    #[inline]
+    #[inline(always)]
     fn add(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         self.requests.push(spec, db, args);
         self.commands += 1;
@@ -428,12 +431,13 @@ impl PendingBatches {
     fn clear(&mut self) {
         self.requests.clear();
         self.parts.clear();
-        self.held = ReplyBuffer::default();
         self.barrier = Barrier::default();
-        (self.messages, self.unsent_bytes) = Default::default();
-        self.order.clear();
-        self.order.shrink_to(REPLY_ORDER_KEPT_MAX);
         (self.commands, self.growth_bytes) = (0, 0);
+        if !self.order.is_empty() {
+            (self.held, self.messages, self.unsent_bytes) = Default::default();
+            self.order.clear();
+            self.order.shrink_to(REPLY_ORDER_KEPT_MAX);
+        }
     }
 }
 

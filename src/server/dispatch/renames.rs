@@ -30,7 +30,7 @@ pub(crate) fn of_node() -> Option<&'static Renames> {
 }
 
 /// Looks up a command by the name that this node's clients use for it.
-#[inline]
+#[inline(always)]
 pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     match of_node() {
         None => crate::command::find(name),

@@ -90,7 +90,7 @@ impl Dispatcher<'_> {
             Err(error) => return self.refuse_in_turn(request, &error),
         };
         let (Request { session, batches, out, .. }, args) = (request, &prepared.request(args));
-        let call = &mut Request { session, batches, spec: prepared.spec, args, out };
+        let call = &mut Request { session, batches, spec: prepared.spec, args, known: None, out };
         let outcome = self.execute_script(call, prepared.reach);
         session.client.note_command(spec);
         outcome
@@ -123,10 +123,12 @@ impl Dispatcher<'_> {
     /// Returns `None` unless a long-running script blocks the request.
     #[inline]
     pub(super) fn hold_if_busy(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
+        if self.server.counters.scripts.any_long() { self.hold_for_script(request) } else { None }
+    }
+
+    #[cold]
+    fn hold_for_script(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
-        if !self.server.counters.scripts.any_long() {
-            return None;
-        }
         Some(match self.server.busy(self.router, spec, args)? {
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
             // Stateful commands run anyway: after a rejected SELECT, later commands would use the wrong database.

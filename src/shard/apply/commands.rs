@@ -8,16 +8,17 @@ use crate::shard::log_entry::{Guard, Record, Records};
 use crate::storage::hash::HashEngine;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp, StorageResult};
+use crate::types::Db;
 use crate::types::rng::Rng;
-use crate::types::{Db, Slot};
 
 #[derive(Clone, Copy, Default)]
 struct Prefetched<'p> {
     db: Db,
-    /// The end of the command's arguments in `Commands::args`.
+    /// The start of the command's arguments in `Commands::args`.
+    start: usize,
     end: usize,
-    /// The argument that is probably the key, and its slot.
-    first: Option<(&'p [u8], Slot)>,
+    /// The address of the argument that is probably the key.
+    at: Option<Address<'p>>,
     pop: Option<Pop>,
     /// The guard that precedes the command, until `next` returns it. This lets look-ahead continue across batches.
     guard: Option<Guard<'p>>,
@@ -79,12 +80,17 @@ impl<'p> Commands<'p> {
         if let Some(guard) = self.prefetched[self.taken].guard.take() {
             return Ok(Some(Record::Guard(guard)));
         }
-        let start = if self.taken == 0 { 0 } else { self.prefetched[self.taken - 1].end };
-        let Prefetched { db, end, .. } = self.prefetched[self.taken];
+        Ok(self.next_decoded(args).map(|db| Record::Command { db }))
+    }
+
+    /// Like `next`, but returns `None` unless the next record is a command that is already decoded.
+    #[inline(always)]
+    pub(super) fn next_decoded(&mut self, args: &mut Vec<&'p [u8]>) -> Option<Db> {
+        let next = self.prefetched[..self.decoded].get(self.taken).filter(|next| next.guard.is_none())?;
         self.taken += 1;
         args.clear();
-        args.extend_from_slice(&self.args[start..end]);
-        Ok(Some(Record::Command { db }))
+        args.extend_from_slice(&self.args[next.start..next.end]);
+        Some(next.db)
     }
 
     /// Returns the next record, unless it is a command or a command's guard.
@@ -95,10 +101,10 @@ impl<'p> Commands<'p> {
         Ok(if self.taken == self.decoded { self.other.take() } else { None })
     }
 
-    /// Returns the probable key, and its slot, of the command that `next` returned last.
+    /// Returns the address of the probable key of the last command returned.
     #[inline]
-    pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {
-        self.prefetched[self.taken.checked_sub(1)?].first
+    pub(super) fn known(&self) -> Option<&Address<'p>> {
+        self.prefetched.get(self.taken.wrapping_sub(1))?.at.as_ref()
     }
 
     fn decode(&mut self, store: &Store) -> StorageResult<()> {
@@ -122,14 +128,15 @@ impl<'p> Commands<'p> {
             let db = self.records.command(&mut self.args)?;
             let args = &self.args[start..];
             let (key, member) = looked_up_arguments(args.first().copied().unwrap_or_default());
-            let first = args.get(key).map(|&key| {
+            let at = args.get(key).map(|&key| {
                 let at = Address::after(look_ups.last().map(|last| &last.at), db, key);
                 look_ups.push(LookUp { at, member: args.get(member).copied() });
-                (key, at.slot)
+                at
             });
             let pop = Pop::of(args);
             has_pops |= pop.is_some();
-            self.prefetched[self.decoded] = Prefetched { db, end: self.args.len(), first, pop, guard: guard.take() };
+            self.prefetched[self.decoded] =
+                Prefetched { db, start, end: self.args.len(), at, pop, guard: guard.take() };
             self.decoded += 1;
         }
         if look_ups.len() > 1 {
@@ -143,13 +150,10 @@ impl<'p> Commands<'p> {
 
     /// Prefetches the members that each run of identical pops will remove.
     fn prefetch_pops(&self, engine: &HashEngine) {
-        let is_same = |one: &Prefetched<'_>, next: &Prefetched<'_>| {
-            (one.pop, one.db, one.first) == (next.pop, next.db, next.first)
-        };
+        let effect = |it: &Prefetched<'p>| (it.pop, it.db, it.at.map(|at| at.key));
         let mut seed = self.seed;
-        for run in self.prefetched[..self.decoded].chunk_by(is_same) {
-            if let Prefetched { db, first: Some((key, slot)), pop: Some(pop), .. } = run[0] {
-                let at = Address { db, slot, key, touch: false };
+        for run in self.prefetched[..self.decoded].chunk_by(|one, next| effect(one) == effect(next)) {
+            if let Prefetched { at: Some(at), pop: Some(pop), .. } = run[0] {
                 if pop == Pop::Random {
                     engine.prefetch_random_pops(at, (1..=run.len() as u64).map(|n| Rng::new(seed.wrapping_add(n))));
                 } else {

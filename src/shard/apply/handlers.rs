@@ -29,7 +29,7 @@ use crate::types::Db;
 use crate::types::rng::Rng;
 
 impl Execution<'_, '_> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn write(
         &mut self,
         spec: &'static CommandSpec,
@@ -52,10 +52,7 @@ impl Execution<'_, '_> {
         }
         let seed = self.header.seed.wrapping_add(self.ordinal);
         if spec.flags.has(Flags::SCRIPT) {
-            let mut run = |this: &mut Self| catch_unwind(AssertUnwindSafe(|| this.script(db, args, seed, reply)));
-            let ran = if self.may_take_long((spec, db, args)) { self.aside(run) } else { run(self) };
-            let result = ran.map_err(|_| self.shard.recovery.note_panic(self.index, part, Some(spec), &args[..2]))?;
-            return conclude(result, false, reply, start);
+            return self.write_by_script(part, (spec, db, args), seed, reply);
         }
         if self.undo.is_some() && !self.may_replay((spec, db, args), None) {
             return Ok(fail(CommandError::Left, reply, start));
@@ -63,8 +60,22 @@ impl Execution<'_, '_> {
         self.change(part, spec, db, args, seed, reply)
     }
 
-    /// Runs a script. The replies that the script receives are identical on all replicas.
     #[inline(never)]
+    fn write_by_script(
+        &mut self,
+        part: Part,
+        (spec, db, args): (&'static CommandSpec, Db, &[&[u8]]),
+        seed: u64,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        let start = reply.len();
+        let mut run = |this: &mut Self| catch_unwind(AssertUnwindSafe(|| this.script(db, args, seed, reply)));
+        let ran = if self.may_take_long((spec, db, args)) { self.aside(run) } else { run(self) };
+        let result = ran.map_err(|_| self.shard.recovery.note_panic(self.index, part, Some(spec), &args[..2]))?;
+        conclude(result, false, reply, start)
+    }
+
+    /// Runs a script. The replies that the script receives are identical on all replicas.
     fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
         let (shard, settings, Header { now, level, .. }) = (self.shard, self.settings, self.header);
         let (mut rng, mut engine, is_own) = (Rng::new(seed), OneEngine::default(), shard.queue.is_own(&self.header));
@@ -170,7 +181,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn call_handler(
         &mut self,
         part: Part,
@@ -203,7 +214,7 @@ impl Execution<'_, '_> {
         }
         let before = self.shard.events.before_write(self.store, self.header.now, spec, changed);
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
-        (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());
+        (context.known, context.scope) = (self.commands.known(), self.scope.as_ref());
         context.store.begin_command();
         let prior = PriorKeys::before(&context, spec, args);
         if let Some(effects) = &mut self.effects {

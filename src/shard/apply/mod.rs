@@ -316,8 +316,16 @@ pub(super) struct Execution<'a, 'p> {
 
 impl<'p> Execution<'_, 'p> {
     /// Executes records up to the next command, and decodes that command's arguments into `args`.
-    #[inline]
+    #[inline(always)]
     fn next_command(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<Db> {
+        match self.commands.next_decoded(args) {
+            Some(db) => Ok(db),
+            None => self.advance_to_command(args),
+        }
+    }
+
+    #[inline(never)]
+    fn advance_to_command(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<Db> {
         loop {
             match self.commands.next(self.store, args)? {
                 Some(Record::Command { db }) => return Ok(db),

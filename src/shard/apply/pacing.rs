@@ -77,9 +77,13 @@ fn is_quick_on_disk(store: &Store, (spec, db, args): Write<'_>) -> bool {
 
 impl Execution<'_, '_> {
     /// Returns whether a command must run through `aside`.
-    #[inline]
-    pub(super) fn may_take_long(&self, command @ (spec, _, args): Write<'_>) -> bool {
-        let Some(pacing) = &self.pacing else { return false };
+    #[inline(always)]
+    pub(super) fn may_take_long(&self, command: Write<'_>) -> bool {
+        self.pacing.as_ref().is_some_and(|pacing| self.may_outlast_turn(pacing, command))
+    }
+
+    #[inline(never)]
+    fn may_outlast_turn(&self, pacing: &Pacing, command @ (spec, _, args): Write<'_>) -> bool {
         let is_late = || Tick::now().nanos_since(pacing.begun) > TURN_NS;
         if spec.flags.has(Flags::SCRIPT) {
             // A read-only script always counts as slow, because its commands are not checked one by one.

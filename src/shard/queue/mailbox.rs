@@ -18,28 +18,31 @@ use crate::stats::command_log::{Origin, Relay, Relayed};
 use crate::types::LogIndex;
 
 /// Delivers a batch's replies to its connection, and lets other tasks wake the connection.
+///
+/// The fields that every batch uses come first, here and in the state, so that they occupy few cache lines.
 #[derive(Default)]
+#[repr(C)]
 pub struct Mailbox {
-    state: Mutex<MailboxState>,
-    origin: Arc<Mutex<Origin>>,
-    /// `Some` if entries for the slow log and other command logs are relayed to the client's node. Allocated lazily.
-    relay: Option<OnceLock<Relay>>,
+    /// The number of batches abandoned so far; see [`Turn`]. Changed only with `state` locked.
+    turn: AtomicU64,
+    /// The number of requests at the end of the last batch that have no reply.
+    handed_back: AtomicUsize,
     /// Size limit for a batch's replies; 0 means no limit.
     replies_max_bytes: AtomicUsize,
     worked_ns: AtomicU64,
     tracker: AtomicU64,
-    /// Set if a transaction's lock may be the reason why the last batch was not executed.
-    met_lock: AtomicBool,
-    /// The number of requests at the end of the last batch that have no reply.
-    handed_back: AtomicUsize,
-    /// The index that [`Mailbox::take_lost`] returns, plus one; 0 if the batch is not lost.
-    lost: AtomicU64,
-    /// The number of batches abandoned so far; see [`Turn`]. Changed only with `state` locked.
-    turn: AtomicU64,
-    /// For a forwarded batch: whether the bus connection on which it arrived has closed.
-    sender_has_left: Option<Arc<watch::Sender<bool>>>,
     /// Set for a client of this node.
     requester: OnceLock<Arc<Requester>>,
+    state: Mutex<MailboxState>,
+    origin: Arc<Mutex<Origin>>,
+    /// `Some` if entries for the slow log and other command logs are relayed to the client's node. Allocated lazily.
+    relay: Option<OnceLock<Relay>>,
+    /// Set if a transaction's lock may be the reason why the last batch was not executed.
+    met_lock: AtomicBool,
+    /// The index that [`Mailbox::take_lost`] returns, plus one; 0 if the batch is not lost.
+    lost: AtomicU64,
+    /// For a forwarded batch: whether the bus connection on which it arrived has closed.
+    sender_has_left: Option<Arc<watch::Sender<bool>>>,
 }
 
 /// A counter that is incremented when the mailbox's owner abandons a batch. Replies for an earlier turn are dropped.
@@ -47,16 +50,17 @@ pub struct Mailbox {
 pub(crate) struct Turn(u64);
 
 #[derive(Default)]
+#[repr(C)]
 struct MailboxState {
-    waker: Option<Waker>,
-    replies: ReplyBuffer,
-    /// The end offset of each reply, if requested.
-    ends: Vec<usize>,
     done: bool,
-    /// The outcome of the finished batch's last command. `None` if the batch was not executed or is lost.
-    outcome: Option<CommandOutcome>,
     /// Set when the connection must recheck its state, for example because it was killed or unpaused.
     poked: bool,
+    waker: Option<Waker>,
+    replies: ReplyBuffer,
+    /// The outcome of the finished batch's last command. `None` if the batch was not executed or is lost.
+    outcome: Option<CommandOutcome>,
+    /// The end offset of each reply, if requested.
+    ends: Vec<usize>,
 }
 
 impl Mailbox {

@@ -123,7 +123,7 @@ fn has_waited_for_disk() -> bool {
 }
 
 /// Like [`Shard::serve_read`], but returns `None` if the read needs, or probably needs, the disk and must be retried.
-#[inline]
+#[inline(always)]
 pub(crate) fn serve_unless_cold(
     shard: &Shard,
     (read, context): (&Read<'_>, &ReadContext<'_>),

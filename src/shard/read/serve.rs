@@ -68,6 +68,7 @@ impl Shard {
             now: self.time.of_read(now),
             level: Level::in_force(),
             shared,
+            known: None,
             rng: Cell::new(Rng::new(self.counters.next_read_seed())),
             hits: Cell::default(),
             misses: Cell::default(),
@@ -80,7 +81,7 @@ impl Shard {
     /// Executes a read and records its statistics. Returns its outcome, end time and duration in nanoseconds. An
     /// undoable script that accesses slots other than those of its keys gets no reply, and is
     /// [handed back](Mailbox::take_handed_back).
-    #[inline]
+    #[inline(always)]
     pub(crate) fn serve_read(
         &self,
         read: &Read<'_>,
@@ -91,10 +92,10 @@ impl Shard {
     ) -> (CommandOutcome, Tick, u64) {
         let &Read { spec, args, begun, is_counted } = read;
         let start = reply.len();
-        let outcome = self.execute_read(spec, context, args, reply, tally).unwrap_or_else(|error| {
-            tracing::error!(%error, command = spec.name, "a read failed");
-            fail(CommandError::Text(format!("ERR {error}")), reply, start)
-        });
+        let outcome = match self.execute_read(spec, context, args, reply, tally) {
+            Ok(outcome) => outcome,
+            Err(error) => fail_read(spec, &error, reply, start),
+        };
         let ended = Tick::now();
         let nanos = ended.nanos_since(begun);
         if is_interrupted() {
@@ -144,7 +145,7 @@ impl Shard {
     /// Executes a read and counts its hits and misses.
     ///
     /// A command error, a panic or a lack of memory becomes an error reply, and does not affect other commands.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard) fn execute_read(
         &self,
         spec: &'static CommandSpec,
@@ -153,11 +154,22 @@ impl Shard {
         reply: &mut Reply<'_>,
         tally: &mut Tally,
     ) -> StorageResult<CommandOutcome> {
-        read_within_memory(context.store, reply, |reply| call_read_handler(self, spec, context, args, reply, tally))
+        read_within_memory(
+            context.store,
+            reply,
+            #[inline(always)]
+            |reply| call_read_handler(self, spec, context, args, reply, tally),
+        )
     }
 }
 
-#[inline]
+#[cold]
+fn fail_read(spec: &CommandSpec, error: &StorageError, reply: &mut Reply<'_>, start: usize) -> CommandOutcome {
+    tracing::error!(%error, command = spec.name, "a read failed");
+    fail(CommandError::Text(format!("ERR {error}")), reply, start)
+}
+
+#[inline(always)]
 fn call_read_handler(
     shard: &Shard,
     spec: &'static CommandSpec,

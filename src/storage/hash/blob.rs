@@ -110,6 +110,7 @@ impl Blob {
     }
 
     /// Overwrites the bytes in place. Returns `false`, changing nothing, if the length differs or a clone shares them.
+    #[inline(always)]
     pub(super) fn overwrite(&mut self, parts: &[&[u8]]) -> bool {
         if parts.iter().map(|part| part.len()).sum::<usize>() != self.len() {
             return false;

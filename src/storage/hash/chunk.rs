@@ -146,7 +146,7 @@ pub(super) fn load(
     chunk: &[u8],
     clock: u32,
     databases: &mut Databases,
-    admits: &dyn Fn(Address<'_>) -> bool,
+    admits: Option<&dyn Fn(Address<'_>) -> bool>,
 ) -> StorageResult<()> {
     let mut reader = Reader::new(chunk, "snapshot chunk");
     let position = Position::read(&mut reader)?;
@@ -162,7 +162,7 @@ pub(super) fn load(
         position.reserve_keys(database, slot, count as usize);
         for _ in 0..count {
             load_record(&mut reader, slot, clock, database, position, &|key| {
-                admits(Address { db, slot, key, touch: false })
+                admits.is_none_or(|admits| admits(Address::in_slot(db, slot, key)))
             })?;
         }
     }

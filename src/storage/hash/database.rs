@@ -309,6 +309,7 @@ impl Database {
     }
 
     /// Sets a key. `position` is its current position, or `None` if it does not exist.
+    #[inline(always)]
     pub(super) fn put(
         &mut self,
         Address { slot, key, .. }: Address<'_>,

@@ -93,6 +93,24 @@ fn find_tag(tags: &[u16], wanted: u16, mut is: impl FnMut(usize) -> bool) -> Opt
     None
 }
 
+/// Returns the first position below `len` whose byte is `wanted` and for which `is` returns true. Compares all bytes at
+/// once, because a loop's exit would be mispredicted.
+#[inline(always)]
+fn find_byte(bytes: [u8; FEW_MAX], len: usize, wanted: u8, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
+    const LOW_BITS: u64 = u64::from_le_bytes([0x7f; FEW_MAX]);
+    let differences = u64::from_le_bytes(bytes) ^ u64::from_le_bytes([wanted; FEW_MAX]);
+    // The top bit of each byte of `differences` that is zero.
+    let mut matches = !(((differences & LOW_BITS) + LOW_BITS) | differences | LOW_BITS);
+    while matches != 0 {
+        let position = (matches.trailing_zeros() / u8::BITS) as usize;
+        if position < len && is(position) {
+            return Some(position);
+        }
+        matches &= matches - 1;
+    }
+    None
+}
+
 impl Positions {
     /// Creates the smallest form that can index `records` records, with that capacity.
     fn for_records(records: usize) -> Self {
@@ -123,11 +141,11 @@ impl Positions {
         with_table!(self, _few => 0, tags => tags.capacity(), table => table.capacity())
     }
 
-    #[inline]
-    fn find(&self, hash: u64, entries: &Paged<Blob>, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
+    #[inline(always)]
+    fn find(&self, hash: u64, entries: &Paged<Blob>, is: impl FnMut(usize) -> bool) -> Option<usize> {
         with_table!(
             self,
-            few => (0..entries.len().min(FEW_MAX)).find(|&position| few[position] == tag(hash) as u8 && is(position)),
+            few => find_byte(*few, entries.len(), tag(hash) as u8, is),
             tags => find_tag(tags, tag(hash), is),
             table => table.find(hash, is)
         )
@@ -213,9 +231,13 @@ impl DenseTable {
         &mut self.entries[position]
     }
 
-    #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<usize> {
-        self.positions.find(hash, &self.entries, |position| Record::of(&self.entries[position]).key() == key)
+        self.positions.find(
+            hash,
+            &self.entries,
+            #[inline(always)]
+            |position| self.record(position).key() == key,
+        )
     }
 
     /// Returns the first position that may match `hash`, without reading any record.
@@ -517,6 +539,23 @@ mod tests {
     fn size_classes_are_jemallocs() {
         for (bytes, class) in [(1, 16), (90, 96), (128, 128), (129, 160), (257, 320), (4097, 5120)] {
             assert_eq!(allocated_bytes(bytes), class);
+        }
+    }
+
+    #[test]
+    fn exactly_the_equal_bytes_within_the_length_are_visited() {
+        for wanted in [0, 1, 0x7f, 0x80, 0xff] {
+            for (equal, difference) in (0..=u8::MAX).flat_map(|equal| [1, 0x80, 0xff].map(|it| (equal, it))) {
+                let bytes = std::array::from_fn(|at| if equal >> at & 1 == 1 { wanted } else { wanted ^ difference });
+                for len in 0..=FEW_MAX {
+                    let mut visited = Vec::new();
+                    find_byte(bytes, len, wanted, |position| {
+                        visited.push(position);
+                        false
+                    });
+                    assert_eq!(visited, Vec::from_iter((0..len).filter(|&at| bytes[at] == wanted)));
+                }
+            }
         }
     }
 }

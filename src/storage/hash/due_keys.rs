@@ -45,21 +45,26 @@ impl DueKeys {
     }
 
     /// Returns the first entry of a visible key, unless it is later than `last`.
+    #[inline]
     pub(super) fn first(&self, hidden: &Hidden, last: UnixMs) -> Option<Due> {
         let first = match hidden.slots() {
             None => self.index.first(),
-            Some(_) => self.early.first().copied().or_else(|| {
-                let mut passed = self.passed.lock();
-                for due in self.index.after(*passed) {
-                    if due.at > last || !hidden.contains(due.slot) {
-                        return Some(due);
-                    }
-                    *passed = Some(due);
-                }
-                None
-            }),
+            Some(_) => self.early.first().copied().or_else(|| self.pass_hidden(hidden, last)),
         };
         first.filter(|due| due.at <= last)
+    }
+
+    /// Returns the first entry after `passed` that is visible or later than `last`.
+    #[cold]
+    fn pass_hidden(&self, hidden: &Hidden, last: UnixMs) -> Option<Due> {
+        let mut passed = self.passed.lock();
+        for due in self.index.after(*passed) {
+            if due.at > last || !hidden.contains(due.slot) {
+                return Some(due);
+            }
+            *passed = Some(due);
+        }
+        None
     }
 
     pub(super) fn bytes(&self) -> usize {

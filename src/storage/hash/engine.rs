@@ -57,7 +57,7 @@ impl<'a> Found<'a> {
         &self.table.table.entries()[self.position]
     }
 
-    #[inline]
+    #[inline(always)]
     fn view(self, now: UnixMs) -> View<'a> {
         match self.record.payload() {
             Payload::Bytes { bytes, .. } => View::String(StringValue::Bytes(Cow::Borrowed(bytes))),
@@ -130,7 +130,7 @@ fn kind_of(table: &SlotTable, record: Record<'_>) -> Kind {
 }
 
 /// Chooses the stored form of a string that is set as a whole.
-#[inline]
+#[inline(always)]
 fn string_value(bytes: &[u8]) -> NewValue<'_> {
     if bytes.len() <= INLINE_MAX_BYTES {
         NewValue::Inline(Payload::of_string(bytes))
@@ -141,21 +141,21 @@ fn string_value(bytes: &[u8]) -> NewValue<'_> {
 
 impl HashEngine {
     /// Looks up a key, even if it has expired.
-    #[inline]
+    #[inline(always)]
     fn found(&self, at: Address<'_>) -> Option<Found<'_>> {
         let table = self.database(at.db)?.slot(at.slot)?;
-        let position = table.table.find(hash_of(at.key), at.key)?;
+        let position = table.table.find(at.hash, at.key)?;
         Some(Found { table, position, record: table.table.record(position) })
     }
 
     /// Looks up an unexpired key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn live(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
         self.found(at).filter(|found| !found.record.is_expired(now))
     }
 
     /// Looks up an unexpired key, and records an access if `at.touch` is set.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lookup_and_touch(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
         let found = self.live(at, now)?;
         if at.touch {
@@ -194,9 +194,9 @@ impl HashEngine {
         Some(position)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn put_value(&mut self, at: Address<'_>, expiry: Expiry, value: NewValue<'_>, now: UnixMs) {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let clock = clock_of(now);
         self.clock = clock;
         let database = database_mut(&mut self.databases, at.db);
@@ -220,7 +220,7 @@ impl HashEngine {
         ranges: Option<&[Range<usize>]>,
         edit: &mut dyn FnMut(&mut Vec<u8>),
     ) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let clock = clock_of(now);
         self.clock = clock;
         let position = self.live_position(at, hash, now);
@@ -413,14 +413,14 @@ impl Engine for HashEngine {
     }
 
     fn remove(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let Some(position) = self.live_position(at, hash, now) else { return Ok(false) };
         database_mut(&mut self.databases, at.db).remove(at.slot, hash, position);
         Ok(true)
     }
 
     fn set_expiry(&mut self, at: Address<'_>, expires_at: Option<UnixMs>, now: UnixMs) -> StorageResult<bool> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let Some(position) = self.live_position(at, hash, now) else { return Ok(false) };
         let database = database_mut(&mut self.databases, at.db);
         database.touch(at.slot, position, clock_of(now));
@@ -431,7 +431,7 @@ impl Engine for HashEngine {
     }
 
     fn put_object(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let clock = self.clock;
         let database = database_mut(&mut self.databases, at.db);
         let position = database.find(at.slot, hash, at.key);
@@ -545,7 +545,7 @@ impl Engine for HashEngine {
     }
 
     fn increment(&mut self, at: Address<'_>, increment: i64, now: UnixMs) -> Option<i64> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let database = database_mut(&mut self.databases, at.db);
         let (position, record) = database.find_record(at.slot, hash, at.key).unzip();
         let live = record.filter(|record| !record.is_expired(now));
@@ -588,15 +588,15 @@ impl Engine for HashEngine {
     }
 
     fn hash_set(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize> {
-        hashes::set(self, at, hash_of(at.key), pairs, FieldExpiry::Clear, now)
+        hashes::set(self, at, at.hash, pairs, FieldExpiry::Clear, now)
     }
 
     fn hash_make_table(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
-        hashes::make_table(self, at, hash_of(at.key), now)
+        hashes::make_table(self, at, at.hash, now)
     }
 
     fn hash_remove(&mut self, at: Address<'_>, fields: &[&[u8]], now: UnixMs) -> StorageResult<usize> {
-        hashes::remove(self, at, hash_of(at.key), fields, now)
+        hashes::remove(self, at, at.hash, fields, now)
     }
 
     fn commit(&mut self, _: u64) -> StorageResult<()> {

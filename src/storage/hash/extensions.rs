@@ -2,7 +2,6 @@
 
 use super::changes::Changes;
 use super::database::NewValue;
-use super::dense::hash_of;
 use super::extension_value::{ExtensionValue, PageTable};
 use super::fields::FieldExpiry;
 use super::record::Payload;
@@ -68,7 +67,7 @@ impl ExtensionEngine for HashEngine {
         now: UnixMs,
         edit: &mut EditExtension<'_>,
     ) -> StorageResult<()> {
-        let Some(position) = self.live_position(at, hash_of(at.key), now) else { return Ok(()) };
+        let Some(position) = self.live_position(at, at.hash, now) else { return Ok(()) };
         self.clock = clock_of(now);
         let (database, scratch) = (database_mut(&mut self.databases, at.db), &mut self.scratch);
         let table = database.slot(at.slot).expect("the position was found");

@@ -27,7 +27,7 @@ impl HashEngine {
 
 impl FieldExpiryEngine for HashEngine {
     fn hash_update(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize> {
-        hashes::set(self, at, hash_of(at.key), pairs, FieldExpiry::Keep, now)
+        hashes::set(self, at, at.hash, pairs, FieldExpiry::Keep, now)
     }
 
     fn set_field_expiry(
@@ -37,7 +37,7 @@ impl FieldExpiryEngine for HashEngine {
         expires_at: Option<UnixMs>,
         now: UnixMs,
     ) -> StorageResult<bool> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let Some(position) = self.live_position(at, hash, now) else { return Ok(false) };
         let clock = clock_of(now);
         self.clock = clock;
@@ -71,7 +71,7 @@ impl FieldExpiryEngine for HashEngine {
         fields: &[ExpiringField],
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let clock = self.clock;
         let mut large = LargeHash::with_capacity(fields.len());
         for ExpiringField { field, value, expires_at } in fields {

@@ -4,7 +4,6 @@
 //! string below 256 KiB, and a stream's consumers and producers, is copied immediately.
 
 use super::database::NewValue;
-use super::dense::hash_of;
 use super::record::Payload;
 use super::{HashEngine, database_mut};
 use crate::storage::Address;
@@ -26,7 +25,7 @@ impl HashEngine {
             }
             payload => (0, NewValue::Inline(payload)),
         };
-        let (hash, clock) = (hash_of(at.key), found.blob().clock());
+        let (hash, clock) = (at.hash, found.blob().clock());
         let database = database_mut(&mut self.databases, at.db);
         let position = database.find(at.slot, hash, at.key);
         database.put(at, hash, position, found.record.expires_at(), value, clock);

@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use super::changes::Changes;
 use super::database::{Database, NewValue};
-use super::dense::hash_of;
 use super::list_view::split;
 use super::packed;
 use super::quicklist::{Chunk, ChunkLimits, Quicklist};
@@ -50,7 +49,7 @@ impl HashEngine {
 
     /// Looks up a list for writing. A small list is copied into the scratch buffer.
     fn open_list(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<Place> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let position = self.live_position(at, hash, now);
         self.clock = clock_of(now);
         let HashEngine { databases, scratch, .. } = self;
@@ -185,7 +184,7 @@ const WITHIN: &str = "the caller has seen that the list has the index";
 
 impl ListEngine for HashEngine {
     fn put_list(&mut self, at: Address<'_>, elements: Vec<Vec<u8>>, expires_at: Option<UnixMs>) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let limits = self.limits();
         let bytes = elements.iter().map(|element| packed::element_bytes(element.len())).sum();
         let position = database_mut(&mut self.databases, at.db).find(at.slot, hash, at.key);

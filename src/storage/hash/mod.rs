@@ -214,7 +214,7 @@ impl HashEngine {
     /// `Corrupt` if the chunk is malformed or contains a key that already exists. The keys before the error stay
     /// loaded.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> StorageResult<()> {
-        self.load_admitted(chunk, &|_| true)
+        chunk::load(chunk, access::first(self.clock), &mut self.databases, None)
     }
 
     /// Continues a [compaction](crate::types::compaction) of all databases.
@@ -239,12 +239,19 @@ impl HashEngine {
 #[inline]
 fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
     let index = usize::from(db.0);
+    if databases.by_number.get(index).is_none_or(Option::is_none) {
+        return create_database(databases, index);
+    }
+    databases.by_number[index].as_mut().expect("the database exists")
+}
+
+#[cold]
+fn create_database(databases: &mut Databases, index: usize) -> &mut Database {
     if databases.len() <= index {
         databases.resize_with(index + 1, || None);
     }
-    let new =
-        || Box::new(Database::new(Arc::clone(&databases.prefixes), databases.hidden.clone(), databases.has_savepoint));
-    databases.by_number[index].get_or_insert_with(new)
+    let new = Database::new(Arc::clone(&databases.prefixes), databases.hidden.clone(), databases.has_savepoint);
+    databases.by_number[index].insert(Box::new(new))
 }
 
 /// Drops `garbage` on a new thread.

@@ -40,7 +40,7 @@ pub(super) fn read(engine: &HashEngine, look_ups: &[LookUp<'_>]) {
         let at = run[0].at;
         if let Some(slot) = engine.database(at.db).and_then(|database| database.slot(at.slot)) {
             cpu::prefetch(slot);
-            keys.push(Probe { table: &slot.table, hash: hash_of(at.key), position: None });
+            keys.push(Probe { table: &slot.table, hash: at.hash, position: None });
             runs.push((slot, run));
         }
     }

@@ -71,7 +71,7 @@ fn parse_canonical(bytes: &[u8]) -> Option<i64> {
 }
 
 /// Calls `with` with a record's encoded header, key and payload.
-#[inline]
+#[inline(always)]
 fn with_parts<T>(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, with: impl FnOnce(&[&[u8]]) -> T) -> T {
     let number: [u8; 8];
     let index: [u8; 4];
@@ -114,15 +114,21 @@ pub(super) fn create(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_
 }
 
 /// Replaces a record, in place if its length is unchanged and its blob is not shared.
-#[inline]
+#[inline(always)]
 pub(super) fn replace(blob: &mut Blob, key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, clock: u32) {
-    with_parts(key, expires_at, payload, |parts| {
-        if blob.overwrite(parts) {
-            blob.set_clock(clock);
-        } else {
-            *blob = Blob::concat(parts, clock);
-        }
-    });
+    with_parts(
+        key,
+        expires_at,
+        payload,
+        #[inline(always)]
+        |parts| {
+            if blob.overwrite(parts) {
+                blob.set_clock(clock);
+            } else {
+                *blob = Blob::concat(parts, clock);
+            }
+        },
+    );
 }
 
 /// Decodes a multi-byte key length. Returns the length and the size of its varint.
@@ -181,7 +187,7 @@ impl<'a> Record<'a> {
         self.split().1
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn payload(self) -> Payload<'a> {
         let bytes = self.payload_bytes();
         match self.tag() & FORM_MASK {

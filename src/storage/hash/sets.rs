@@ -1,7 +1,6 @@
 //! Set operations, in the small and the large form.
 
 use super::database::{Database, NewValue};
-use super::dense::hash_of;
 use super::engine::Found;
 use super::record::Payload;
 use super::set_members::{LargeSet, SetMembers};
@@ -30,7 +29,7 @@ impl SetEngine for HashEngine {
     }
 
     fn set_add(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let position = self.live_position(at, hash, now);
         let clock = clock_of(now);
         self.clock = clock;
@@ -84,7 +83,7 @@ impl SetEngine for HashEngine {
     }
 
     fn set_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let Some(position) = self.live_position(at, hash, now) else { return Ok(0) };
         let clock = clock_of(now);
         self.clock = clock;
@@ -151,7 +150,7 @@ impl SetEngine for HashEngine {
         least: SetEncoding,
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let clock = self.clock;
         let HashEngine { databases, encoding: settings, scratch, .. } = self;
         let database = database_mut(databases, at.db);

@@ -24,7 +24,7 @@ impl HashEngine {
         chunk: &[u8],
         admits: &dyn Fn(Address<'_>) -> bool,
     ) -> StorageResult<()> {
-        chunk::load(chunk, access::first(self.clock), &mut self.databases, admits)
+        chunk::load(chunk, access::first(self.clock), &mut self.databases, Some(admits))
     }
 
     /// Returns the count and size of a slot's keys across all databases.

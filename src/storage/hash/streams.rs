@@ -1,7 +1,6 @@
 //! The `StreamEngine` implementation of the hash engine.
 
 use super::database::NewValue;
-use super::dense::hash_of;
 use super::record::Payload;
 use super::slot_table::{Large, SlotTable};
 use super::stream::{MemoryStream, MemoryView};
@@ -35,7 +34,7 @@ impl StreamEngine for HashEngine {
         create: bool,
         edit: &mut EditStream<'_>,
     ) -> StorageResult<bool> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let position = self.live_position(at, hash, now);
         let clock = clock_of(now);
         self.clock = clock;
@@ -62,7 +61,7 @@ impl StreamEngine for HashEngine {
     }
 
     fn put_stream(&mut self, at: Address<'_>, object: &StreamObject, expires_at: Option<UnixMs>) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let clock = self.clock;
         let database = database_mut(&mut self.databases, at.db);
         let position = database.find(at.slot, hash, at.key);

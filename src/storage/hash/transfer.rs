@@ -6,7 +6,6 @@
 
 use super::database::NewValue;
 use super::database_mut;
-use super::dense::hash_of;
 use super::fields::{HashFields, LargeHash};
 use super::record::{self, Payload, Record};
 use super::set_members::LargeSet;
@@ -19,7 +18,7 @@ use crate::types::UnixMs;
 impl HashEngine {
     /// Moves a value and its expiry. A large value is not copied. Returns `false` if the source does not exist.
     pub(super) fn move_value(&mut self, from: Address<'_>, to: Address<'_>, now: UnixMs) -> bool {
-        let hash = hash_of(from.key);
+        let hash = from.hash;
         let Some(position) = self.live_position(from, hash, now) else { return false };
         let (blob, large) = database_mut(&mut self.databases, from.db).take(from.slot, hash, position);
         if self.has_savepoint() {

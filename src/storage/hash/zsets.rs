@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use super::changes::Changes;
 use super::database::{Database, NewValue};
-use super::dense::hash_of;
 use super::record::Payload;
 use super::slot_table::Large;
 use super::sorted::LargeZset;
@@ -26,7 +25,7 @@ impl ZsetEngine for HashEngine {
         rule: ScoreRule,
         now: UnixMs,
     ) -> StorageResult<ZaddOutcome> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let position = self.live_position(at, hash, now);
         let clock = clock_of(now);
         self.clock = clock;
@@ -140,7 +139,7 @@ impl ZsetEngine for HashEngine {
         members: Vec<(Vec<u8>, f64)>,
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let Self { databases, encoding, scratch, clock, .. } = self;
         let database = database_mut(databases, at.db);
         let position = database.find(at.slot, hash, at.key);
@@ -186,7 +185,7 @@ impl HashEngine {
         compact: impl FnOnce(&mut Vec<u8>) -> usize,
         large: impl FnOnce(&mut LargeZset, &mut Changes) -> usize,
     ) -> StorageResult<u64> {
-        let hash = hash_of(at.key);
+        let hash = at.hash;
         let Some(position) = self.live_position(at, hash, now) else { return Ok(0) };
         let clock = clock_of(now);
         self.clock = clock;

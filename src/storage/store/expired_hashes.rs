@@ -9,7 +9,8 @@ impl Store {
     #[inline]
     pub(crate) fn may_have_due_fields(&self, db: Db, now: UnixMs) -> bool {
         self.hash.has_due_fields(db, now)
-            || self.lsm.iter().chain(&self.btree).any(|engine| engine.may_have_due_fields(db, now))
+            || self.lsm.as_ref().is_some_and(|engine| engine.may_have_due_fields(db, now))
+            || self.btree.as_ref().is_some_and(|engine| engine.may_have_due_fields(db, now))
     }
 
     /// Returns whether a key is a hash whose fields have all expired.

@@ -110,9 +110,9 @@ fn execute(store: &mut Store, request: &str) -> usize {
     let result = match table::find(args[0]).expect(request).handler {
         Handler::Write(write) => write(&mut WriteContext::new(store, db, now, level, shared, &mut rng), &args, reply),
         Handler::Read(read) => {
-            let (rng, (hits, misses, found_nothing, touch, scope)) = (Cell::new(rng), Default::default());
+            let (rng, (hits, misses, found_nothing, touch, scope, known)) = (Cell::new(rng), Default::default());
             read(
-                &ReadContext { store, db, now, level, shared, rng, hits, misses, touch, found_nothing, scope },
+                &ReadContext { store, db, now, level, shared, rng, hits, misses, touch, found_nothing, scope, known },
                 &args,
                 reply,
             )

@@ -41,12 +41,12 @@ impl Dispatcher<'_> {
         let reads_here = !follows_batch && self.may_read(request, routed, policy);
         self.begin(request);
         if reads_here && request.batches.is_empty() {
-            if let Some(outcome) = self.read(request.session, position, spec, args, request.out) {
+            if let Some(outcome) = self.read(request.session, position, (spec, args, request.known), request.out) {
                 return outcome;
             }
         } else if reads_here
             // If the read finds an expired key, a later sweep removes the key.
-            && request.batches.hold(|held| self.read(request.session, position, spec, args, held)).is_some()
+            && request.batches.hold(|held| self.read(request.session, position, (spec, args, request.known), held)).is_some()
         {
             return full(request.batches);
         }

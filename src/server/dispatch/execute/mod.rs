@@ -14,8 +14,9 @@ use crate::shard::Space;
 
 impl Dispatcher<'_> {
     /// Executes a read or a write. The fast path for single-key commands is always inlined.
+    #[inline(always)]
     pub(super) fn execute(&mut self, request: &mut Request<'_>) -> Outcome {
-        let Some(routed) = plan::one_key(self.router, request.spec, request.args) else {
+        let Some(routed) = plan::one_key(self.router, request.spec, || request.first_slot()) else {
             return self.plan_and_execute(request, Reach::Declared);
         };
         let policy = self.policy(request.session, request.command());

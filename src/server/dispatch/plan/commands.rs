@@ -7,8 +7,7 @@ use super::scripts::Reach;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
 use crate::command::{CommandSpec, KeySpec, Waiting, keys_of};
 use crate::script::Habit;
-use crate::types::ReadPolicy;
-use crate::types::slot::slot_of;
+use crate::types::{ReadPolicy, Slot};
 
 /// A command, with the facts about it that cannot be derived from its arguments.
 #[derive(Clone, Copy)]
@@ -55,7 +54,7 @@ pub enum Isolation {
 
 /// The fast path for GET, SET and most other single-key commands, whose plan is [`Plan::Shard`] in every mode.
 #[inline(always)]
-pub fn one_key(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> Option<Routed> {
+pub fn one_key(router: &Router, spec: &CommandSpec, first_slot: impl FnOnce() -> Slot) -> Option<Routed> {
     let uses_first_argument_only =
         matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }]) && !spec.reaches_undeclared_keys();
     if !uses_first_argument_only {
@@ -63,7 +62,7 @@ pub fn one_key(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> Option<Ro
     } else if router.is_undivided() {
         Some(Routed { position: 0, slot: None })
     } else {
-        let slot = slot_of(args[1]);
+        let slot = first_slot();
         (!router.is_empty()).then(|| Routed { position: router.position_of(slot), slot: Some(slot) })
     }
 }

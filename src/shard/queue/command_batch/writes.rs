@@ -17,7 +17,7 @@ impl Writes {
         Self(if records.is_empty() { Vec::new() } else { [&[0; HEADER_BYTES], records].concat() })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, db: Db, args: &[&[u8]]) {
         if self.0.is_empty() {
             // Reserve everything up front, so that an option after a large value does not cause a reallocation.

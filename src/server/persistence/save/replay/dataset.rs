@@ -226,9 +226,22 @@ impl Dataset {
             }
             Handler::Read(read) => {
                 let (rng, (hits, misses, found_nothing)) = (Rng::new(self.rng.next_u64()).into(), Default::default());
-                let (store, touch, scope) = (&self.store, false, None);
+                let (store, touch, scope, known) = (&self.store, false, None, None);
                 read(
-                    &ReadContext { store, db, now, level, shared, rng, hits, misses, touch, found_nothing, scope },
+                    &ReadContext {
+                        store,
+                        db,
+                        now,
+                        level,
+                        shared,
+                        rng,
+                        hits,
+                        misses,
+                        touch,
+                        found_nothing,
+                        scope,
+                        known,
+                    },
                     args,
                     reply,
                 )
