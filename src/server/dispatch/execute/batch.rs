@@ -40,13 +40,14 @@ impl Dispatcher<'_> {
             && (request.batches.concern(position) || self.mode(request.session).keeps_order());
         let reads_here = !follows_batch && self.may_read(request, routed, policy);
         self.begin(request);
+        let read = (spec, args, request.known);
         if reads_here && request.batches.is_empty() {
-            if let Some(outcome) = self.read(request.session, position, (spec, args, request.known), request.out) {
+            if let Some(outcome) = self.read(request.session, position, read, request.out) {
                 return outcome;
             }
         } else if reads_here
             // If the read finds an expired key, a later sweep removes the key.
-            && request.batches.hold(|held| self.read(request.session, position, (spec, args, request.known), held)).is_some()
+            && request.batches.hold(|held| self.read(request.session, position, read, held)).is_some()
         {
             return full(request.batches);
         }
