@@ -4,6 +4,10 @@
 
 pub(crate) mod field;
 
+use std::borrow::Cow;
+
+use super::simd::vectorized;
+
 const BYTE: u64 = 8;
 
 pub(crate) fn get(bytes: &[u8], offset: u64) -> bool {
@@ -59,17 +63,16 @@ impl<'a> BitRange<'a> {
 /// Counts the set bits from `first` to `last`, inclusive. Panics if the range is reversed or out of bounds.
 pub(crate) fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     let (head, between, tail) = BitRange::new(bytes, first, last).parts();
-    let ends = head.count_ones() + tail.count_ones();
-    // Independent sums let the CPU count several words in parallel.
-    let mut sums = [0u64; 4];
-    let mut blocks = between.chunks_exact(32);
-    for block in &mut blocks {
-        for (sum, word) in sums.iter_mut().zip(block.chunks_exact(8)) {
-            *sum += u64::from(word_of(word).count_ones());
+    let (words, rest) = between.as_chunks::<8>();
+    let in_bytes: u32 = rest.iter().chain(&[head, tail]).map(|byte| byte.count_ones()).sum();
+    let in_words = vectorized!({
+        let mut ones = 0;
+        for word in words {
+            ones += u64::from(u64::from_ne_bytes(*word).count_ones());
         }
-    }
-    let rest: u64 = blocks.remainder().iter().map(|byte| u64::from(byte.count_ones())).sum();
-    u64::from(ends) + sums.iter().sum::<u64>() + rest
+        ones
+    });
+    u64::from(in_bytes) + in_words
 }
 
 /// Returns the offset of the first bit equal to `on` in `first..=last`. Panics on a reversed or out-of-bounds range.
@@ -104,31 +107,23 @@ fn word_of(bytes: &[u8]) -> u64 {
     u64::from_ne_bytes(bytes.try_into().expect("a word has eight bytes"))
 }
 
-/// A bitwise operation of BITOP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Combination {
-    And,
-    Or,
-    Xor,
-    Not,
-}
-
-/// Combines `string` into `result`, padding the shorter with zeros. [`Combination::Not`] needs an empty `result`.
-pub(crate) fn combine(how: Combination, result: &mut Vec<u8>, string: &[u8]) {
-    if result.len() < string.len() {
-        result.resize(string.len(), 0);
-    }
-    let (both, beyond) = result.split_at_mut(string.len());
-    let pairs = both.iter_mut().zip(string);
-    match how {
-        Combination::And => {
-            pairs.for_each(|(byte, other)| *byte &= other);
-            beyond.fill(0);
+/// Replaces each byte of `result` with `operator` of that byte and the byte of `string`, padding the shorter with zeros.
+pub(crate) fn combine(result: &mut Cow<'_, [u8]>, string: &[u8], operator: impl Fn(u8, u8) -> u8) {
+    let (common, len) = (result.len().min(string.len()), result.len().max(string.len()));
+    match result {
+        // Copying the bytes before combining them would take another pass over the memory.
+        Cow::Borrowed(first) => {
+            let mut bytes = Vec::with_capacity(len);
+            bytes.extend(first.iter().zip(string).map(|(&byte, &other)| operator(byte, other)));
+            bytes.extend_from_slice(&first[common..]);
+            *result = Cow::Owned(bytes);
         }
-        Combination::Or => pairs.for_each(|(byte, other)| *byte |= other),
-        Combination::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
-        Combination::Not => pairs.for_each(|(byte, other)| *byte = !other),
+        Cow::Owned(bytes) => bytes.iter_mut().zip(string).for_each(|(byte, &other)| *byte = operator(*byte, other)),
     }
+    let bytes = result.to_mut();
+    bytes[common..].iter_mut().for_each(|byte| *byte = operator(*byte, 0));
+    bytes.reserve_exact(len - bytes.len());
+    bytes.extend(string[common..].iter().map(|&other| operator(0, other)));
 }
 
 #[cfg(test)]
@@ -174,17 +169,29 @@ mod tests {
     }
 
     #[test]
-    fn combinations_pad_with_zeros() {
-        let combined = |how, first: &[u8], others: &[&[u8]]| {
-            let mut result = first.to_vec();
-            others.iter().for_each(|other| combine(how, &mut result, other));
-            result
-        };
-        let others: [&[u8]; 2] = [b"\x3c", b"\xf0\xff"];
-        assert_eq!(combined(Combination::And, b"\xff\x0f\xff", &others), b"\x30\x00\x00");
-        assert_eq!(combined(Combination::Or, b"\xff\x0f\xff", &others), b"\xff\xff\xff");
-        assert_eq!(combined(Combination::Xor, b"\xff\x0f\xff", &others), b"\x33\xf0\xff");
-        assert_eq!(combined(Combination::Not, b"", &[b"\xff\x0f\xff"]), b"\x00\xf0\x00");
-        assert_eq!(combined(Combination::And, b"", &[b"a"]), b"\x00");
+    fn long_strings_are_counted_at_any_alignment() {
+        let mut rng = Rng::new(2);
+        let bytes: Vec<u8> = (0..4096).map(|_| rng.next_u64() as u8).collect();
+        for _ in 0..300 {
+            let first = rng.below(4096);
+            let last = first + rng.below(4096 - first);
+            let ones: u32 = bytes[first as usize..=last as usize].iter().map(|byte| byte.count_ones()).sum();
+            assert_eq!(count(&bytes, first * 8, last * 8 + 7), u64::from(ones));
+        }
+    }
+
+    #[test]
+    fn combining_agrees_with_byte_by_byte() {
+        let operators: [fn(u8, u8) -> u8; 5] = [|a, b| a & b, |a, b| a | b, |a, b| a ^ b, |_, b| !b, |a, b| a & !b];
+        let mut rng = Rng::new(3);
+        for operator in operators.into_iter().cycle().take(2000) {
+            let [first, second] = [(); 2].map(|()| if rng.below(8) == 0 { Vec::new() } else { sample(&mut rng) });
+            let byte = |bytes: &[u8], at: usize| bytes.get(at).copied().unwrap_or(0);
+            let expected = (0..first.len().max(second.len())).map(|at| operator(byte(&first, at), byte(&second, at)));
+            for mut result in [Cow::Borrowed(&first[..]), Cow::Owned(first.clone())] {
+                combine(&mut result, &second, operator);
+                assert_eq!(*result, Vec::from_iter(expected.clone()));
+            }
+        }
     }
 }

@@ -104,14 +104,16 @@ pub(crate) fn raise(
 ) -> Result<bool, Corrupt> {
     match encoding(bytes).ok_or(Corrupt)? {
         Encoding::Dense => Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value)),
-        Encoding::Sparse => match sparse::raise(bytes, index, value, sparse_max_bytes)? {
-            sparse::Raised::No => Ok(false),
-            sparse::Raised::Yes => Ok(true),
-            sparse::Raised::NeedsDense => {
-                make_dense(bytes)?;
-                Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value))
+        Encoding::Sparse => {
+            match sparse::raise(bytes, &mut sparse::Cursor::default(), (index, value), sparse_max_bytes)? {
+                sparse::Raised::No => Ok(false),
+                sparse::Raised::Yes => Ok(true),
+                sparse::Raised::NeedsDense => {
+                    make_dense(bytes)?;
+                    Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value))
+                }
             }
-        },
+        }
     }
 }
 
@@ -120,20 +122,7 @@ pub(crate) fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if encoding(bytes).ok_or(Corrupt)? == Encoding::Dense {
         return Ok(false);
     }
-    let mut registers = vec![0; dense::BYTES];
-    let mut index = 0;
-    for run in sparse::runs(&bytes[HEADER_BYTES..]) {
-        let run = run?;
-        if run.value > 0 {
-            (index..index + run.len).for_each(|index| {
-                dense::raise(&mut registers, index, run.value);
-            });
-        }
-        index += run.len;
-    }
-    bytes.truncate(HEADER_BYTES);
-    bytes[ENCODING_AT] = Encoding::Dense as u8;
-    bytes.extend_from_slice(&registers);
+    Registers::of(bytes)?.store_dense(bytes);
     Ok(true)
 }
 
@@ -149,13 +138,10 @@ pub(crate) fn cached(bytes: &[u8]) -> Option<u64> {
 
 /// Estimates the number of distinct elements, ignoring the cache.
 pub(crate) fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
-    let encoding = encoding(bytes).ok_or(Corrupt)?;
-    let registers = &bytes[HEADER_BYTES..];
-    let histogram = match encoding {
-        Encoding::Dense => dense::histogram(registers),
-        Encoding::Sparse => sparse::histogram(registers)?,
-    };
-    Ok(estimate::cardinality(&histogram))
+    Ok(match encoding(bytes).ok_or(Corrupt)? {
+        Encoding::Dense => Registers::of(bytes)?.count(),
+        Encoding::Sparse => estimate::cardinality(&sparse::histogram(&bytes[HEADER_BYTES..])?),
+    })
 }
 
 /// Formats the runs of a sparse HyperLogLog for `PFDEBUG DECODE`.
@@ -173,6 +159,11 @@ impl Default for Registers {
 }
 
 impl Registers {
+    fn of(bytes: &[u8]) -> Result<Self, Corrupt> {
+        let mut registers = Self::default();
+        registers.merge(bytes).map(|()| registers)
+    }
+
     /// Merges a HyperLogLog by taking the maximum of each register.
     pub(crate) fn merge(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
         let encoding = encoding(bytes).ok_or(Corrupt)?;
@@ -183,8 +174,10 @@ impl Registers {
                 let mut index = 0;
                 for run in sparse::runs(registers) {
                     let run = run?;
-                    for register in &mut self.0[index..index + run.len] {
-                        *register = run.value.max(*register);
+                    if run.value > 0 {
+                        for register in &mut self.0[index..index + run.len] {
+                            *register = run.value.max(*register);
+                        }
                     }
                     index += run.len;
                 }
@@ -197,10 +190,43 @@ impl Registers {
         &self.0
     }
 
+    /// Writes the registers to a HyperLogLog that has been merged into them. The bytes are the same as after a
+    /// [`raise`] of each register in ascending order.
+    pub(crate) fn store(&self, bytes: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Corrupt> {
+        if encoding(bytes).ok_or(Corrupt)? == Encoding::Dense || !self.try_store_sparse(bytes, sparse_max_bytes)? {
+            self.store_dense(bytes);
+        }
+        Ok(())
+    }
+
+    /// Returns false as soon as a register needs the dense encoding.
+    fn try_store_sparse(&self, bytes: &mut Vec<u8>, max_bytes: usize) -> Result<bool, Corrupt> {
+        let mut cursor = sparse::Cursor::default();
+        for place in self.0.iter().copied().enumerate().filter(|&(_, value)| value > 0) {
+            if sparse::raise(bytes, &mut cursor, place, max_bytes)? == sparse::Raised::NeedsDense {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Replaces the registers of a HyperLogLog, and leaves it in the dense encoding.
+    fn store_dense(&self, bytes: &mut Vec<u8>) {
+        bytes[ENCODING_AT] = Encoding::Dense as u8;
+        bytes.resize(HEADER_BYTES + dense::BYTES, 0);
+        dense::pack(&self.0, &mut bytes[HEADER_BYTES..]);
+    }
+
     pub(crate) fn count(&self) -> u64 {
-        let mut histogram: estimate::Histogram = [0; 64];
-        self.0.iter().for_each(|&value| histogram[usize::from(value)] += 1);
-        estimate::cardinality(&histogram)
+        // Adjacent registers often have the same value. Separate tables keep their increments independent.
+        const TABLES: usize = 8;
+        let mut tables: [estimate::Histogram; TABLES] = [[0; 64]; TABLES];
+        for values in self.0.as_chunks::<TABLES>().0 {
+            for (table, value) in tables.iter_mut().zip(values) {
+                table[usize::from(value % 64)] += 1;
+            }
+        }
+        estimate::cardinality(&std::array::from_fn(|value| tables.iter().map(|table| table[value]).sum()))
     }
 }
 

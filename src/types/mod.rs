@@ -16,6 +16,7 @@
 //! - **No I/O, no clock and no randomness.** Times and seeds are arguments, because every replica must compute the same
 //!   result from a log entry. For the same reason, functions such as sine come from the `libm` crate, and `long double`
 //!   is emulated with integers. `geo` uses the C library only at feature level 1.
+//! - **Vector instructions change no result.** `simd` compiles one integer loop for several instruction sets.
 //! - **A key's slot never changes.** The rules of `tag_prefixes` are fixed for a process, a data directory and a
 //!   cluster.
 //! - **Untrusted text is escaped where it is written** (`text`): in logs, INFO, metrics and the CLI.
@@ -46,6 +47,7 @@ pub(crate) mod prefixes;
 mod read_policy;
 pub mod rng;
 pub(crate) mod score;
+mod simd;
 pub mod slot;
 mod slot_set;
 pub(crate) mod stream_id;

@@ -217,9 +217,7 @@ fn pfmerge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
     if dense {
         hll::make_dense(&mut bytes)?;
     }
-    for (index, &value) in registers.values().iter().enumerate().filter(|(_, value)| **value > 0) {
-        hll::raise(&mut bytes, (index, value), max_bytes)?;
-    }
+    registers.store(&mut bytes, max_bytes)?;
     hll::invalidate(&mut bytes);
     store(ctx, destination, bytes)?;
     ctx.changed(1, EventClass::String, "pfadd", destination);

@@ -3,8 +3,8 @@
 //! Register `i` starts at bit `6 * i`, counted from the least significant bit of the first byte. So four registers take
 //! three bytes.
 
-use super::estimate::Histogram;
 use super::{REGISTER_MAX, REGISTERS};
+use crate::types::simd::vectorized;
 
 const BITS: usize = 6;
 const MASK: u8 = (1 << BITS) - 1;
@@ -33,31 +33,27 @@ pub(super) fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     true
 }
 
-/// Unpacks four registers from three bytes.
-fn four(bytes: &[u8]) -> [u8; 4] {
-    let word = u32::from(bytes[0]) | u32::from(bytes[1]) << 8 | u32::from(bytes[2]) << 16;
-    [0, 6, 12, 18].map(|shift| (word >> shift) as u8 & MASK)
-}
-
-pub(super) fn histogram(registers: &[u8]) -> Histogram {
-    // Adjacent registers often have the same value. Four tables keep their increments from depending on each other.
-    let mut tables: [Histogram; 4] = [[0; 64]; 4];
-    for bytes in registers.chunks_exact(3) {
-        for (table, value) in tables.iter_mut().zip(four(bytes)) {
-            table[usize::from(value)] += 1;
-        }
-    }
-    let mut all: Histogram = [0; 64];
-    for table in &tables {
-        all.iter_mut().zip(table).for_each(|(sum, count)| *sum += count);
-    }
-    all
-}
-
+/// Raises each of the unpacked registers `into` to at least the value in `registers`.
 pub(super) fn merge(registers: &[u8], into: &mut [u8; REGISTERS]) {
-    for (bytes, into) in registers.chunks_exact(3).zip(into.chunks_exact_mut(4)) {
-        for (register, value) in into.iter_mut().zip(four(bytes)) {
-            *register = value.max(*register);
-        }
+    vectorized!(merge_groups(registers.as_chunks().0, into.as_chunks_mut().0));
+}
+
+/// Overwrites `registers` with the unpacked `values`, which must fit six bits.
+pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8]) {
+    vectorized!(pack_groups(values.as_chunks().0, registers.as_chunks_mut().0));
+}
+
+#[inline(always)]
+fn merge_groups(packed: &[[u8; 3]], into: &mut [[u8; 4]]) {
+    for (&[a, b, c], into) in packed.iter().zip(into) {
+        let values = [a & MASK, (a >> 6 | b << 2) & MASK, (b >> 4 | c << 4) & MASK, c >> 2];
+        *into = [into[0].max(values[0]), into[1].max(values[1]), into[2].max(values[2]), into[3].max(values[3])];
+    }
+}
+
+#[inline(always)]
+fn pack_groups(values: &[[u8; 4]], packed: &mut [[u8; 3]]) {
+    for (values, packed) in values.iter().zip(packed) {
+        *packed = [values[0] | values[1] << 6, values[1] >> 2 | values[2] << 4, values[2] >> 4 | values[3] << 2];
     }
 }

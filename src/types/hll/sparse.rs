@@ -114,24 +114,47 @@ pub(super) enum Raised {
     NeedsDense,
 }
 
-/// Raises a register to at least `value`. `bytes` includes the header.
-pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) -> Result<Raised, Corrupt> {
+/// The run at which the search for a register starts. The default is the first run.
+#[derive(Clone, Copy)]
+pub(super) struct Cursor {
+    /// The offset of the previous run, or of the first run if there is none before.
+    before: usize,
+    at: usize,
+    /// The index of the run's first register.
+    first: usize,
+}
+
+impl Default for Cursor {
+    fn default() -> Self {
+        Self { before: HEADER_BYTES, at: HEADER_BYTES, first: 0 }
+    }
+}
+
+/// Raises a register to at least `value`. `bytes` includes the header. The search starts at `cursor`, which afterwards
+/// is valid for any higher register.
+pub(super) fn raise(
+    bytes: &mut Vec<u8>,
+    cursor: &mut Cursor,
+    (index, value): (usize, u8),
+    max_bytes: usize,
+) -> Result<Raised, Corrupt> {
     if value > VALUE_MAX {
         return Ok(Raised::NeedsDense);
     }
-    let (mut before, mut at, mut first) = (None, HEADER_BYTES, 0);
+    // `join` may merge the found run into the previous one, so `cursor` stays one run behind, or returns to the start.
+    let mut found = std::mem::take(cursor);
     let run = loop {
-        if at >= bytes.len() {
+        if found.at >= bytes.len() {
             return Err(Corrupt);
         }
-        let run = Run::read(bytes, at)?;
-        if index < first + run.len {
+        let run = Run::read(bytes, found.at)?;
+        if index < found.first + run.len {
             break run;
         }
-        before = Some(at);
-        at += run.byte_len();
-        first += run.len;
+        *cursor = found;
+        found = Cursor { before: found.at, at: found.at + run.byte_len(), first: found.first + run.len };
     };
+    let Cursor { before, at, first } = found;
     if run.value >= value {
         return Ok(Raised::No);
     }
@@ -145,7 +168,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usi
         return Ok(Raised::NeedsDense);
     }
     bytes.splice(at..at + run.byte_len(), pieces.bytes[..pieces.len].iter().copied());
-    join(bytes, before.unwrap_or(HEADER_BYTES));
+    join(bytes, before);
     Ok(Raised::Yes)
 }
 

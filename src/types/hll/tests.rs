@@ -57,6 +57,54 @@ fn raising_agrees_with_plain_registers() {
 }
 
 #[test]
+fn storing_a_union_agrees_with_raising_each_register() {
+    let mut rng = Rng::new(2);
+    for round in 0..420 {
+        let max_bytes = [0, 30, 100, 300, usize::MAX][round % 5];
+        // Few distinct indexes and values make runs split and merge often.
+        let (indexes, values) = ([12, 100, REGISTERS as u64][round % 3], [1, 2, 2, 3, 3, 32, 63][round % 7]);
+        let (mut union, mut plain) = (Registers::default(), [0; REGISTERS]);
+        let [mut stored, _] = [max_bytes, usize::MAX].map(|max_bytes| {
+            let mut bytes = empty();
+            for _ in 0..rng.below(indexes.min(150)) {
+                let (index, value) = (rng.below(indexes) as usize, 1 + rng.below(values) as u8);
+                let index = if round % 2 == 0 { index } else { REGISTERS - 1 - index };
+                raise(&mut bytes, (index, value), max_bytes).unwrap();
+                plain[index] = plain[index].max(value);
+            }
+            union.merge(&bytes).unwrap();
+            bytes
+        });
+        assert_eq!(union.values(), &plain);
+        let mut raised = stored.clone();
+        for place in plain.into_iter().enumerate().filter(|&(_, value)| value > 0) {
+            raise(&mut raised, place, max_bytes).unwrap();
+        }
+        union.store(&mut stored, max_bytes).unwrap();
+        assert_eq!(stored, raised, "round {round}");
+    }
+}
+
+#[test]
+fn whole_dense_values_agree_with_single_registers() {
+    let mut rng = Rng::new(3);
+    for limit in [2, 8, 52, 64] {
+        let [one, other] = [(); 2].map(|()| std::array::from_fn(|_| rng.below(limit) as u8));
+        let (mut packed, mut raised) = (vec![0xff; dense::BYTES], vec![0; dense::BYTES]);
+        dense::pack(&one, &mut packed);
+        let (mut union, mut histogram) = (Registers(Box::new(other)), [0; 64]);
+        dense::merge(&packed, &mut union.0);
+        for index in 0..REGISTERS {
+            dense::raise(&mut raised, index, one[index]);
+            assert_eq!(union.0[index], one[index].max(other[index]));
+            histogram[usize::from(union.0[index])] += 1;
+        }
+        assert_eq!(packed, raised);
+        assert_eq!(union.count(), estimate::cardinality(&histogram));
+    }
+}
+
+#[test]
 fn sparse_stays_within_its_size() {
     let mut bytes = empty();
     for element in 0..3000u64 {
