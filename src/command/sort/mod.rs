@@ -14,7 +14,7 @@ pub(super) mod pattern;
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use hashbrown::HashMap;
+use hashbrown::hash_map::{Entry, HashMap};
 
 use super::context::{ReadContext, Shared, WriteContext};
 use super::error::{CommandError, CommandResult};
@@ -22,7 +22,7 @@ use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler
 use super::text::reply_len;
 use crate::command::events::EventClass;
 use crate::level::Level;
-use crate::limits::EXPANDED_VALUE_MAX_BYTES;
+use crate::limits::{EXPANDED_VALUE_MAX_BYTES, LOOK_AHEAD_COMMANDS_MAX};
 use crate::resp::Reply;
 use crate::storage::store::Store;
 use crate::storage::{Address, Kind, Object, StorageError, StorageResult};
@@ -230,12 +230,12 @@ fn sorted(
                 copied += if let Some(Cow::Owned(text)) = &text { text.len() } else { 0 };
                 if copied > bytes_max { Err(TOO_LONG_TEXTS) } else { Ok(text.map(Rc::new)) }
             };
-            let texts = for_each(&elements, kind, look_up)?;
+            let texts = for_each(&elements, kind, |batch| pattern.prefetch(source, batch), look_up)?;
             elements = order::by_texts(texts, elements, options);
         }
         By::Pattern(pattern) => {
             let weight = |element: &[u8]| order::weight(pattern.look_up(source, element)?.as_deref(), source.level);
-            let numbers = for_each(&elements, kind, weight)?;
+            let numbers = for_each(&elements, kind, |batch| pattern.prefetch(source, batch), weight)?;
             elements = order::by_numbers(numbers, elements, options);
         }
     }
@@ -249,17 +249,19 @@ fn sorted(
 fn for_each<T: Clone>(
     elements: &[Vec<u8>],
     kind: Kind,
+    prefetch: impl Fn(&[Vec<u8>]),
     mut look_up: impl FnMut(&[u8]) -> Result<T, CommandError>,
 ) -> Result<Vec<T>, CommandError> {
+    let prefetched = elements.chunks(LOOK_AHEAD_COMMANDS_MAX).inspect(|batch| prefetch(batch)).flatten();
     if kind != Kind::List {
-        return elements.iter().map(|element| look_up(element)).collect();
+        return prefetched.map(|element| look_up(element)).collect();
     }
     let mut found: HashMap<&[u8], T> = HashMap::with_capacity(elements.len());
     let mut all = Vec::with_capacity(elements.len());
-    for element in elements {
-        all.push(match found.get(element.as_slice()) {
-            Some(known) => known.clone(),
-            None => found.entry(element).insert(look_up(element)?).get().clone(),
+    for element in prefetched {
+        all.push(match found.entry(element) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(new) => new.insert(look_up(element)?).clone(),
         });
     }
     Ok(all)

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::options::Options;
@@ -55,13 +56,22 @@ pub(super) fn weight(text: Option<&[u8]>, level: Level) -> Result<f64, CommandEr
         .ok_or(NOT_NUMBER)
 }
 
+/// Sorts elements by their weights. Only the elements within `LIMIT` are sure to be in their places.
 pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Vec<Vec<u8>> {
     let mut numbered: Vec<_> = numbers.into_iter().zip(elements).collect();
     // `partial_cmp` treats 0.0 and -0.0 as equal, and there are no NaNs. Ties are broken by the elements' bytes.
-    numbered.sort_unstable_by(|(a, one), (b, other)| {
+    let compare = |(a, one): &(f64, Vec<u8>), (b, other): &(f64, Vec<u8>)| {
         let ordering = a.partial_cmp(b).unwrap_or(Ordering::Equal).then_with(|| one.cmp(other));
         if options.descending { ordering.reverse() } else { ordering }
-    });
+    };
+    let Range { start, end } = options.range(numbered.len());
+    if end < numbered.len() {
+        numbered.select_nth_unstable_by(end, compare);
+    }
+    if (1..end).contains(&start) {
+        numbered[..end].select_nth_unstable_by(start, compare);
+    }
+    numbered[start..end].sort_unstable_by(compare);
     numbered.into_iter().map(|(_, element)| element).collect()
 }
 
@@ -83,6 +93,23 @@ fn compare_c_strings(a: &[u8], b: &[u8]) -> Ordering {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::rng::Rng;
+
+    #[test]
+    fn a_limit_selects_what_a_full_sort_would() {
+        let mut rng = Rng::new(1);
+        for direction in ["ASC", "DESC"].into_iter().cycle().take(1000) {
+            let [offset, count] = [(); 2].map(|()| (rng.below(70) as i64 - 5).to_string());
+            let args = ["SORT", "key", direction, "LIMIT", &offset, &count].map(str::as_bytes);
+            let Ok(options) = Options::parse(&args, true, true) else { panic!("the options are right") };
+            let mut model = Vec::from_iter((0..rng.below(100)).map(|_| (rng.below(9), vec![rng.below(9) as u8])));
+            let (numbers, elements) = model.iter().map(|(number, element)| (*number as f64, element.clone())).unzip();
+            let sorted = by_numbers(numbers, elements, &options);
+            model.sort_by(|a, b| if options.descending { b.cmp(a) } else { a.cmp(b) });
+            let range = options.range(model.len());
+            assert!(sorted[range.clone()].iter().eq(model[range].iter().map(|(_, element)| element)));
+        }
+    }
 
     fn c_string(text: &[u8]) -> &[u8] {
         text.split(|&byte| byte == 0).next().unwrap_or_default()

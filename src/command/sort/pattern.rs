@@ -2,9 +2,23 @@
 
 use std::borrow::Cow;
 
+use smallvec::SmallVec;
+
 use super::Source;
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::slot::slot_of;
+
+/// A key of up to this length is built without an allocation, and is cheap enough to build again for prefetching.
+const SHORT_KEY_BYTES: usize = 128;
+
+type Key = SmallVec<[u8; SHORT_KEY_BYTES]>;
+
+fn key_of(parts: [&[u8]; 3]) -> Key {
+    let mut key = Key::with_capacity(parts.iter().map(|part| part.len()).sum());
+    parts.into_iter().filter(|part| !part.is_empty()).for_each(|part| key.extend_from_slice(part));
+    key
+}
 
 /// A `BY` or `GET` pattern. `prefix*suffix` names the string at the key formed by substituting the element for `*`.
 /// With `->field` appended, it names a field of the hash at that key. `#` is the element itself, and any other pattern
@@ -44,7 +58,7 @@ impl<'a> Pattern<'a> {
             Parts::Nothing => return Ok(None),
             Parts::Key { prefix, suffix, field } => (prefix, suffix, field),
         };
-        let key = [prefix, element, suffix].concat();
+        let key = key_of([prefix, element, suffix]);
         let at = Address::new(source.db, &key);
         let engine = source.store.engine(at.db, at.key);
         let found = match field {
@@ -57,6 +71,15 @@ impl<'a> Pattern<'a> {
             Err(StorageError::WrongType) => Ok(None),
             found => found,
         }
+    }
+
+    /// Prefetches the keys that the pattern names for up to [`LOOK_AHEAD_COMMANDS_MAX`] elements.
+    pub(super) fn prefetch(&self, source: Source<'_>, elements: &[Vec<u8>]) {
+        let Parts::Key { prefix, suffix, .. } = self.0 else { return };
+        let short = elements.iter().filter(|element| prefix.len() + element.len() + suffix.len() <= SHORT_KEY_BYTES);
+        let keys: SmallVec<[Key; LOOK_AHEAD_COMMANDS_MAX]> =
+            short.map(|element| key_of([prefix, element, suffix])).collect();
+        source.store.prefetch_all(source.db, keys.iter().map(Key::as_slice));
     }
 
     /// Returns whether the pattern has no `*`, or has a hash tag before the `*` that selects the slot of `key`.
