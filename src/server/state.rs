@@ -275,8 +275,8 @@ impl Server {
         ReadPolicy::from_number(self.limits.read_policy.load(Ordering::Relaxed)).unwrap_or_default()
     }
 
-    /// Samples the memory usage and compares it with `maxmemory`.
-    pub(crate) fn sample_memory(&self) {
+    /// Samples the memory usage and compares it with `maxmemory`. Returns the sample.
+    pub(crate) fn sample_memory(&self) -> memory::AllocatorUsage {
         let usage @ memory::AllocatorUsage { allocated: used, retained, .. } = memory::allocator();
         self.compactor.note_sample(&usage);
         crate::stats::address_space::sample(retained);
@@ -288,6 +288,7 @@ impl Server {
             }
             (self.limits.memory_max_bytes.load(Ordering::Relaxed), Some(self.settings.eviction_policy()))
         });
+        usage
     }
 
     /// Returns whether the current pause blocks this command.

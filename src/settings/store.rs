@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -312,9 +312,11 @@ impl Settings {
 
     /// Returns the number of worker threads. `io-threads 0` gives the number of cores minus one, but at least one.
     pub(crate) fn io_threads(&self) -> usize {
+        /// Counting the cores reads several files, and the number of threads is fixed at startup anyway.
+        static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
         match usize::try_from(self.int(Setting::IoThreads)) {
             // Leave one core for the log, the engines' own threads and the kernel's networking.
-            Ok(0) | Err(_) => std::thread::available_parallelism().map_or(1, |cores| usize::from(cores).max(2) - 1),
+            Ok(0) | Err(_) => (*CORES).max(2) - 1,
             Ok(threads) => threads,
         }
     }

@@ -1,5 +1,6 @@
 //! The memory figures of the process, collected for INFO and MEMORY.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::server::Server;
@@ -37,9 +38,10 @@ pub(super) struct MemoryReport {
 
 impl MemoryReport {
     pub(super) fn take(server: &Server) -> Self {
-        server.sample_memory();
-        let allocator = memory::allocator();
-        let used = server.used_memory.load(Relaxed);
+        /// Read once, as in Redis.
+        static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(memory::machine_total);
+        let allocator = server.sample_memory();
+        let used = allocator.allocated;
         let clients: u64 = server.clients.all().iter().map(|client| client_bytes(client)).sum();
         let log_queue = server.waiting_bytes();
         let mut databases = Vec::new();
@@ -60,7 +62,7 @@ impl MemoryReport {
             startup: server.startup_memory,
             resident: memory::resident_set(),
             allocator,
-            machine: memory::machine_total(),
+            machine: *MACHINE_BYTES,
             clients,
             log_queue,
             overhead: used - dataset,

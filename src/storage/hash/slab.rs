@@ -24,7 +24,7 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::cell::Cell;
 use std::ptr::{self, NonNull};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
@@ -81,6 +81,8 @@ struct List {
 unsafe impl Send for List {}
 
 static LISTS: [[Mutex<List>; SIZES]; SETS] = [const { [const { Mutex::new(List::EMPTY) }; SIZES] }; SETS];
+/// Whether a size class has ever had a slab. [`idle_bytes`] need not lock the lists of the others.
+static IS_USED: [AtomicBool; SIZES] = [const { AtomicBool::new(false) }; SIZES];
 
 thread_local! {
     /// The set of lists that this thread allocates from.
@@ -264,9 +266,9 @@ pub(crate) fn release_spare_blocks() {
 pub(crate) fn idle_bytes() -> usize {
     // A block may be allocated through one list and freed through another, so only the sum is meaningful.
     let mut idle = 0isize;
-    for set in &LISTS {
-        for (size, list) in set.iter().enumerate() {
-            idle += list.lock().idle(size);
+    for size in (0..SIZES).filter(|&size| IS_USED[size].load(Ordering::Relaxed)) {
+        for set in &LISTS {
+            idle += set[size].lock().idle(size);
         }
     }
     idle.max(0) as usize
@@ -313,6 +315,7 @@ impl List {
     /// Allocates a slab for this list, which must be empty.
     #[cold]
     fn add(&mut self, set: usize, size: usize) {
+        IS_USED[size].store(true, Ordering::Relaxed);
         let layout = slab_layout();
         // SAFETY: the size is not zero.
         let memory = unsafe { alloc(layout) }.cast::<Slab>();

@@ -12,7 +12,7 @@ mod keyspace;
 mod process;
 mod scrub;
 
-use std::fmt::{Display, Write as _};
+use std::fmt::{Arguments, Display, Write as _};
 use std::sync::Arc;
 
 use super::call::{Call, Executed, late_error};
@@ -23,6 +23,8 @@ use crate::shard::Shard;
 use crate::stats::problems::Problems;
 use crate::types::ShardId;
 use crate::types::text::one_line;
+
+const USUAL_REPLY_BYTES: usize = 8 * 1024;
 
 /// An INFO section. `default` is whether INFO without arguments includes it.
 struct Section {
@@ -125,7 +127,18 @@ impl Writer {
 
     /// Writes one line, escaping control characters in the name and the value.
     fn field(&mut self, name: impl Display, value: impl Display) {
-        let _ = write!(self.text, "{}:{}\r\n", one_line(name), one_line(value));
+        self.line(format_args!("{name}:{value}"));
+    }
+
+    fn line(&mut self, line: Arguments<'_>) {
+        let start = self.text.len();
+        let _ = self.text.write_fmt(line);
+        // Few lines need escaping, and checking bytes is far cheaper than writing every piece through `one_line`.
+        if !self.text.as_bytes()[start..].iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~')) {
+            let line = self.text.split_off(start);
+            let _ = write!(self.text, "{}", one_line(line));
+        }
+        self.text.push_str("\r\n");
     }
 
     /// Writes 0 for each of these fields, which have no equivalent in kvorum.
@@ -157,10 +170,10 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     }
     let wanted = Wanted::parse(&call.args[1..]);
     let mut writer = Writer {
+        text: String::with_capacity(USUAL_REPLY_BYTES),
         own_shards: call.server.redirects(call.session).then(|| call.server.own_shards()),
         is_tls: call.server.is_tls_client(&call.session.client),
         presents_as_cluster: call.server.presents_as_cluster(call.session),
-        ..Writer::default()
     };
     for section in SECTIONS.iter().filter(|section| wanted.includes(section)) {
         (section.write)(&mut writer, call.server);
@@ -226,6 +239,16 @@ mod tests {
         assert_eq!(sections("cpu default"), sections(""));
         assert_eq!(sections("module_list keyspace"), ["modules", "keyspace"]);
         assert!(sections("sentinel").is_empty());
+    }
+
+    #[test]
+    fn a_field_stays_on_its_line() {
+        let mut writer = Writer::default();
+        writer.field("a", "é ~");
+        writer.field("b\n", "1\r\n# c");
+        writer.field("d", "\u{7f}");
+        writer.field("e", "\u{2028}");
+        assert_eq!(writer.text, "a:é ~\r\nb\\n:1\\r\\n# c\r\nd:\\u007f\r\ne:\\u2028\r\n");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The INFO sections about the process: server, TLS, clients, memory and CPU.
 
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Writer;
@@ -10,17 +12,19 @@ use crate::server::commands::memory_report::{MemoryReport, human};
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
+use crate::stats::usage::CpuTime;
 
 /// Redis's LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
+
+static EXECUTABLE: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
 
 pub(super) fn server(out: &mut Writer, server: &Server) {
     let system = rustix::system::uname();
     let os = [system.sysname(), system.release(), system.machine()].map(|part| part.to_string_lossy().into_owned());
     let micros = clock::now_micros();
     let uptime_seconds = (micros / 1000 - server.started_ms).max(0) / 1000;
-    let path = |path: Option<&std::path::Path>| path.map(|path| path.display().to_string()).unwrap_or_default();
-    let executable = std::env::current_exe().ok();
+    let path = |path: Option<&Path>| path.map(|path| path.display().to_string()).unwrap_or_default();
     out.title("Server");
     out.field("redis_version", REDIS_VERSION);
     out.field("redis_git_sha1", "00000000");
@@ -52,7 +56,7 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     out.field("hz", hz);
     out.field("configured_hz", hz);
     out.field("lru_clock", (micros / 1_000_000) & LRU_CLOCK_MASK);
-    out.field("executable", path(executable.as_deref()));
+    out.field("executable", path(EXECUTABLE.as_deref()));
     out.field("config_file", path(server.settings.config_file()));
     out.field("io_threads_active", u8::from(server.settings.io_threads() > 1));
     let addresses = server.settings.bind_addresses();
@@ -176,19 +180,15 @@ pub(super) fn memory(out: &mut Writer, server: &Server) {
 }
 
 pub(super) fn cpu(out: &mut Writer, _server: &Server) {
-    let process = procfs::process::Process::myself().ok();
-    let main = process.as_ref().and_then(|it| it.task_main_thread().ok()?.stat().ok());
-    let (main, all) = (main.as_ref(), process.and_then(|it| it.stat().ok()));
     out.title("CPU");
-    for (name, ticks) in [
-        ("used_cpu_sys", all.as_ref().map(|it| it.stime)),
-        ("used_cpu_user", all.as_ref().map(|it| it.utime)),
-        ("used_cpu_sys_children", all.as_ref().map(|it| it.cstime.unsigned_abs())),
-        ("used_cpu_user_children", all.as_ref().map(|it| it.cutime.unsigned_abs())),
-        ("used_cpu_sys_main_thread", main.map(|it| it.stime)),
-        ("used_cpu_user_main_thread", main.map(|it| it.utime)),
+    for (suffix, time) in [
+        ("", CpuTime::of_process()),
+        ("_children", CpuTime::of_children()),
+        ("_main_thread", CpuTime::of_main_thread()),
     ] {
-        let seconds = ticks.unwrap_or(0) as f64 / procfs::ticks_per_second() as f64;
-        out.field(name, format_args!("{seconds:.6}"));
+        for (name, time) in [("sys", time.system), ("user", time.user)] {
+            let (seconds, micros) = (time.as_secs(), time.subsec_micros());
+            out.field(format_args!("used_cpu_{name}{suffix}"), format_args!("{seconds}.{micros:06}"));
+        }
     }
 }
