@@ -7,6 +7,7 @@ use std::ffi::{CStr, c_char, c_void};
 
 use mlua_sys as ffi;
 
+use super::layout::global_of;
 use super::{Core, Edition};
 use crate::script::context::Context;
 
@@ -129,11 +130,7 @@ impl<'l> Lua<'l> {
     /// # Safety
     /// `state` must belong to the current call.
     pub(super) unsafe fn of(state: *mut ffi::lua_State) -> Self {
-        let mut core = std::ptr::null_mut();
-        unsafe {
-            ffi::lua_getallocf(state, &raw mut core);
-            Self { state, core: &*core.cast() }
-        }
+        unsafe { Self { state, core: &*(*global_of(state)).core.cast() } }
     }
 
     pub(crate) fn context(self) -> &'l Context<'l> {
