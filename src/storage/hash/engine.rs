@@ -15,6 +15,7 @@ use super::record::{Payload, Record};
 use super::savepoint::Shift;
 use super::slot_table::{Large, SlotTable};
 use super::sorted::SortedSet;
+use super::walk::walk;
 use super::{
     HashEngine, HashFields, INLINE_EDITED_MAX_BYTES, INLINE_MAX_BYTES, access, clock_of, compact, database_mut, hashes,
     small_set,
@@ -30,11 +31,7 @@ use crate::storage::{
     SetEngine, StorageError, StorageResult, StringValue, SyncJob, VisitKey, ZsetEngine,
 };
 use crate::types::rng::Rng;
-use crate::types::{Db, SLOT_COUNT, UnixMs};
-
-/// Number of low bits of a `SCAN` cursor that hold the slot. The higher bits hold the position below which to resume,
-/// where 0 means the slot's current end.
-const CURSOR_SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
+use crate::types::{Db, UnixMs};
 
 #[derive(Clone, Copy)]
 pub(super) struct Found<'a> {
@@ -251,37 +248,6 @@ impl HashEngine {
         database.put(at, hash, position, expires_at, value, clock);
         Ok(())
     }
-
-    /// Visits unexpired keys starting at `cursor`, until `visit` returns false.
-    fn walk(database: &Database, cursor: ScanCursor, now: UnixMs, visit: &mut VisitKey<'_>) -> ScanCursor {
-        let mut from = (cursor.0 & ((1 << CURSOR_SLOT_BITS) - 1)) as usize;
-        let mut below = match (cursor.0 >> CURSOR_SLOT_BITS) as usize {
-            0 => usize::MAX,
-            below => below,
-        };
-        let mut stopped = false;
-        while let Some(slot) = database.next_visible(from) {
-            if stopped {
-                return ScanCursor(u64::from(slot.0));
-            }
-            if usize::from(slot.0) != from {
-                below = usize::MAX;
-            }
-            let table = database.slot(slot).expect("its bit is set");
-            let next = table.table.scan_descending(below, &mut |record| {
-                if !record.is_expired(now) {
-                    stopped = !visit(record.key(), kind_of(table, record));
-                }
-                !stopped
-            });
-            if next > 0 {
-                return ScanCursor((next as u64) << CURSOR_SLOT_BITS | u64::from(slot.0));
-            }
-            from = usize::from(slot.0) + 1;
-            below = usize::MAX;
-        }
-        ScanCursor::START
-    }
 }
 
 impl Engine for HashEngine {
@@ -346,15 +312,17 @@ impl Engine for HashEngine {
     ) -> StorageResult<ScanCursor> {
         let Some(database) = self.database(db) else { return Ok(ScanCursor::START) };
         let mut left = count.max(1);
-        Ok(Self::walk(database, cursor, now, &mut |key, kind| {
+        Ok(walk(database, cursor, now, |table, record| {
             left -= 1;
-            visit(key, kind) && left > 0
+            visit(record.key(), kind_of(table, record)) && left > 0
         }))
     }
 
     fn for_each_key(&self, db: Db, prefix: &[u8], now: UnixMs, visit: &mut VisitKey<'_>) -> StorageResult<()> {
         if let Some(database) = self.database(db) {
-            Self::walk(database, ScanCursor::START, now, &mut |key, kind| !key.starts_with(prefix) || visit(key, kind));
+            walk(database, ScanCursor::START, now, |table, record| {
+                !record.key().starts_with(prefix) || visit(record.key(), kind_of(table, record))
+            });
         }
         Ok(())
     }

@@ -87,6 +87,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod walk;
 mod zsets;
 
 use std::ops::{Deref, DerefMut};
