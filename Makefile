@@ -228,9 +228,10 @@ faults-slots: setup build ## fail points while slots migrate (SLOT_ROUNDS=300), 
 	for defect in take-early take-back-on-timeout take-back-on-no; do tests/faults/slots --planted $$defect --rounds 20; done
 
 .PHONY: faults-planted
-faults-planted: setup ## show that the fault tests find five planted defects
+faults-planted: setup ## show that the fault tests find six planted defects
 	tests/faults/run --planted acknowledge --rounds 60 $(ARGS)
 	tests/faults/run --planted read --rounds 60 $(ARGS)
+	tests/faults/run --planted unconfirmed --rounds 60 $(ARGS)
 	tests/faults/run --planted repeat --rounds 20 $(ARGS)
 	tests/faults/run --planted no-fence --rounds 20 $(ARGS)
 	tests/faults/run --planted resend --rounds 20 $(ARGS)

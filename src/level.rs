@@ -100,6 +100,8 @@ impl Level {
     pub(crate) const CLOCK_STEPS: Self = Self(9);
     /// All nodes default to `read-policy read-index`.
     pub(crate) const CONFIRMED_READS: Self = Self(9);
+    /// A follower confirms its leader for a read by its stored vote, when asked or with a read that it forwards.
+    pub(crate) const VOTE_CONFIRMATIONS: Self = Self(9);
     /// Stopping nodes request a last backup mark, and wait for each other.
     pub(crate) const PLANNED_STOPS: Self = Self(9);
     /// The metadata and the backups record the last flush, and a script that may flush gets a mark.

@@ -103,6 +103,7 @@ pub(crate) mod services {
     pub(crate) const BALLOT: u8 = 8;
     pub(crate) const PRE_BALLOT: u8 = 9;
     pub(crate) const COALESCED_HEARTBEAT: u8 = 10;
+    pub(crate) const CONFIRM: u8 = 11;
 }
 
 /// The lowest service number that is not reserved for raft.

@@ -90,6 +90,11 @@ impl Acknowledged {
         Duration::from_nanos(self.round_trip_ns.load(Relaxed))
     }
 
+    /// Returns a follower's position by round trip, 0 for the nearest. One that has not responded recently is last.
+    pub(super) fn rank(&self, node: u64) -> usize {
+        self.account.lock().round_trips.iter().position(|it| it.node == node).unwrap_or(usize::MAX)
+    }
+
     /// Returns the send time of the latest request that `node` has acknowledged.
     pub(super) fn by(&self, node: u64) -> Option<u64> {
         self.account.lock().sent.iter().find(|(known, _)| *known == node).map(|(_, sent)| *sent)

@@ -16,7 +16,7 @@ fn nanoseconds(clock: ClockId) -> u64 {
 /// Returns the nanoseconds since boot, including time in which the machine was suspended.
 pub(super) fn boottime_ns() -> u64 {
     #[cfg(test)]
-    if let Some(elapsed) = super::tests::simulation::elapsed() {
+    if let Some(elapsed) = super::tests::simulation::lease_clock() {
         return elapsed.as_nanos() as u64;
     }
     nanoseconds(ClockId::Boottime).wrapping_add(SLEPT_NS.load(Relaxed))

@@ -39,6 +39,7 @@ use super::demand::Demand;
 use super::hold::Hold;
 use super::proposals::Proposals;
 use super::quiescence::Quiescence;
+use super::quorum::Quorum;
 use super::types::{LogId, TypeConfig, Vote};
 use crate::types::{LogIndex, NodeId};
 
@@ -89,6 +90,7 @@ pub(super) struct Gate {
     /// A bug injected by tests: this node behaves as if it were the only voter.
     ignores_lease: AtomicBool,
     pub(super) acknowledged: Acknowledged,
+    pub(super) quorum: Quorum,
     pub(super) notices: Demand,
     /// When the lease of `leader_term` expires, on the clock of `now_ns`. Reset to 0 before the term changes.
     lease_end_ns: AtomicU64,
@@ -132,6 +134,7 @@ impl Default for Gate {
             may_grow: AtomicBool::new(false),
             ignores_lease: AtomicBool::new(false),
             acknowledged: Acknowledged::default(),
+            quorum: Quorum::default(),
             notices: Demand::default(),
             lease_end_ns: AtomicU64::new(0),
             term_lock: Mutex::default(),

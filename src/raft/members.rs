@@ -27,6 +27,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 const CATCH_UP_ENTRIES: u64 = 64;
 /// A member counts as unresponsive after this many maximum election timeouts without a response.
 const UNRESPONSIVE_TIMEOUTS: u32 = 3;
+const NO_BUS: &str = "the group is not connected to the cluster bus";
 
 /// The committed members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,7 +105,7 @@ fn invalid(error: impl Display) -> MembershipError {
 
 impl Group {
     pub(super) fn raft(&self) -> Result<&super::group::Core, MembershipError> {
-        self.core.get().ok_or_else(|| invalid("the group is not connected to the cluster bus"))
+        self.core.get().ok_or_else(|| invalid(NO_BUS))
     }
 
     /// Returns the committed membership, after a quorum has confirmed that this node is the leader. Fails with
@@ -112,7 +113,8 @@ impl Group {
     pub async fn members(&self) -> Result<Members, MembershipError> {
         let super::Leadership { term, leader, .. } = *self.leadership().borrow();
         // Once this leader has committed an entry of its term, no change by an earlier leader can still take effect.
-        let confirmed = async { self.wait_applied(self.read_index().await?).await };
+        let member = self.member().ok_or_else(|| invalid(NO_BUS))?;
+        let confirmed = async { self.wait_applied(member.read_index_by_core().await?.index).await };
         confirmed.await.map_err(|_| MembershipError::NotLeader { leader })?;
         let committed = self.raft()?.with_raft_state(|state| {
             let (committed, effective) = (state.membership_state.committed(), state.membership_state.effective());

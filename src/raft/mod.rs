@@ -15,9 +15,9 @@
 //! core can take over while the group runs (`joining`).
 //!
 //! # Reads
-//! A leader serves reads locally while it holds a lease (`lease`). Otherwise, and on followers, a read first waits for
-//! a read index (`reads`). A leader that serves reads announces only commits that it has applied (`notices`), so no
-//! follower is ahead of it.
+//! A linearizable read first waits for a read index (`reads`), for which a quorum confirms the leader
+//! (`confirmations`). A leader can instead rely on its lease (`lease`). A leader that serves reads announces only
+//! commits that it has applied (`notices`), so no follower is ahead of it.
 //!
 //! An idle group *quiesces* (`quiescence`): its timers stop, and one coalesced heartbeat per pair of nodes carries the
 //! followers' promise not to vote, so the lease stays valid.
@@ -57,6 +57,7 @@ mod candidacy;
 pub mod clock;
 pub mod codec;
 mod compaction;
+mod confirmations;
 mod copies;
 mod demand;
 mod direct;
@@ -74,6 +75,7 @@ mod options;
 mod peers;
 mod proposals;
 mod quiescence;
+mod quorum;
 mod reads;
 pub mod rebuild;
 mod receive;
@@ -115,6 +117,7 @@ pub use options::GroupOptions;
 #[cfg(test)]
 pub(crate) use options::Timing;
 pub(crate) use peers::note_damage;
+pub(crate) use quorum::Confirmation;
 pub(crate) use reads::ReadError;
 pub use role::Role;
 pub(crate) use screen::Screen;

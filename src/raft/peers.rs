@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use super::copies::Copies;
 use super::election_timer::ElectionTimer;
 use super::lease::Gate;
+use super::quorum::Confirmation;
 use super::reads::ReadIndex;
 use super::receive::Receiver;
 use super::screen::{NOT_ADMITTED, Screen};
@@ -231,9 +232,11 @@ impl Member {
     }
 
     async fn read_index(self: Arc<Self>, incoming: Incoming) -> Answer {
-        let point = self.leader_read_point().await.map_err(text)?;
+        let (wants_time, term) = wire::read_read_index_request(&incoming.payload).map_err(text)?;
+        let confirmation = term.map(|term| Confirmation { node: incoming.node, term });
+        let point = self.leader_read_point(confirmation).await.map_err(text)?;
         self.gate.notices.note(incoming.node, point.index);
-        Ok(wire::read_index(point.index.0, point.time_ms.filter(|_| !incoming.payload.is_empty())).into())
+        Ok(wire::read_index(point.index.0, point.time_ms.filter(|_| wants_time)).into())
     }
 }
 
@@ -282,6 +285,7 @@ impl Registry {
             bus.serve(services::TRANSFER_LEADER, registry.handler(Member::transfer_leader));
             bus.serve(services::SNAPSHOT, registry.handler(Member::receive_snapshot));
             bus.serve(services::READ_INDEX, registry.handler(Member::read_index));
+            bus.serve(services::CONFIRM, registry.handler(Member::confirm));
             bus.serve(services::COALESCED_HEARTBEAT, registry.coalesced_handler());
             spawn_on(bus.runtime(), heartbeats::send_forever(Arc::downgrade(&registry)));
             registry

@@ -1,18 +1,21 @@
 //! Read indexes: linearizable reads that first wait for a log index to be applied.
 //!
-//! A leader confirms its leadership with a quorum and returns its commit index. A replica that has applied that index
-//! sees every write acknowledged before the request. A follower asks the leader for that index. Neither relies on the
-//! lease, so no clock is involved.
+//! A leader confirms its leadership with a quorum and returns a log index. A replica that has applied that index sees
+//! every write acknowledged before the request. A follower asks the leader for that index. Neither relies on the lease,
+//! so no clock is involved.
 //!
-//! Only one quorum check, and one request to the leader, is in flight at a time. Each such *round* serves all callers
-//! that arrived before it started. A quorum check sends its heartbeats without the usual batching delay.
+//! The leader first tries `confirmations`. If that fails, and below feature level 9, its core sends a heartbeat to all
+//! followers, without the usual batching delay.
+//!
+//! Only one quorum check of each kind, and one request to the leader, is in flight at a time. Each such *round* serves
+//! all callers that arrived before it started.
 //!
 //! Reads depend on the time, because keys expire. So the leader also returns the time of its state, and the follower
 //! reads with that time instead of its own clock.
 
 use std::future::Future;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,12 +23,16 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::peers::Member;
+use super::quorum::Confirmation;
 use super::{Group, wire};
 use crate::bus::{BusError, Class, Target, services};
-use crate::runtime::spawn_on;
+use crate::ordered::VecMap;
+use crate::runtime::{spawn_on, yield_to_ready};
 use crate::types::{LogIndex, NodeId};
 
 /// How long a follower waits for the leader's response, a leader for a quorum, and a read for its index to be applied.
@@ -72,22 +79,28 @@ struct Waiting {
 }
 
 impl Rounds {
-    /// Joins the next round, and starts it if none is running.
-    async fn join<F>(&self, member: &Arc<Member>, rounds: fn(&Member) -> &Rounds, ask: fn(Arc<Member>) -> F) -> Outcome
+    /// Joins the next round, and starts it on `runtime` if none is running.
+    async fn join<F>(
+        member: &Arc<Member>,
+        rounds: fn(&Member) -> &Rounds,
+        runtime: &Handle,
+        ask: fn(Arc<Member>) -> F,
+    ) -> Outcome
     where
         F: Future<Output = Outcome> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
         let is_first = {
-            let mut waiting = self.0.lock();
+            let mut waiting = rounds(member).0.lock();
             waiting.next.push(sender);
             !std::mem::replace(&mut waiting.is_running, true)
         };
         if is_first {
             let member = Arc::clone(member);
             // Run the rounds on a separate task, because the first caller may be cancelled.
-            let runtime = member.bus.runtime().clone();
-            spawn_on(&runtime, async move {
+            spawn_on(runtime, async move {
+                // A new task runs next. Let the reads that arrived together with the first one join its round.
+                yield_to_ready().await;
                 loop {
                     let asking = {
                         let mut waiting = rounds(&member).0.lock();
@@ -110,8 +123,13 @@ impl Rounds {
 
 #[derive(Default)]
 pub(super) struct ReadIndex {
-    own: Rounds,
+    by_votes: Rounds,
+    by_core: Rounds,
     remote: Rounds,
+    /// The followers that have failed to confirm this leader, and when each may be asked again.
+    pub(super) paused_until: Mutex<VecMap<u64, Instant>>,
+    /// A bug injected by tests: a leader confirms itself.
+    skips_confirmation: AtomicBool,
     /// The number of quorum checks in flight. While it is non-zero, heartbeats are sent without batching.
     pub(super) urgent: Arc<AtomicUsize>,
     pub(super) time: OnceLock<StateTime>,
@@ -125,17 +143,19 @@ impl ReadIndex {
         Self { urgent, ..Self::default() }
     }
 
-    /// Confirms this node's leadership with a quorum, and returns the read index.
-    pub(super) async fn of_leader(&self, member: &Arc<Member>) -> Outcome {
-        self.own.join(member, |member| &member.reads.own, ask_quorum).await
-    }
-
-    async fn of_any(&self, member: &Arc<Member>) -> Outcome {
-        self.remote.join(member, |member| &member.reads.remote, ask_leader).await
+    pub(super) fn skips_confirmation(&self) -> bool {
+        cfg!(any(test, debug_assertions)) && self.skips_confirmation.load(Relaxed)
     }
 }
 
-async fn ask_quorum(member: Arc<Member>) -> Outcome {
+async fn ask_followers(member: Arc<Member>) -> Outcome {
+    match member.ask_followers().await {
+        Some(index) => Ok(index.into()),
+        None => member.read_index_by_core().await,
+    }
+}
+
+async fn ask_core(member: Arc<Member>) -> Outcome {
     member.reads.urgent.fetch_add(1, Relaxed);
     let asked = tokio::time::timeout(ROUND_TIMEOUT, confirmed_by_quorum(&member)).await;
     member.reads.urgent.fetch_sub(1, Relaxed);
@@ -163,32 +183,52 @@ async fn ask_leader(member: Arc<Member>) -> Outcome {
     let leader = member.raft.server_metrics().borrow_watched().current_leader.map(NodeId);
     let Some(leader) = leader else { return Err(ReadError::NotLeader { leader: None }) };
     if leader == member.node {
-        return member.leader_read_point().await;
+        return member.leader_read_point(None).await;
     }
     let target = Target::Node(leader);
-    // A non-empty payload requests the leader's time too.
-    let payload = bytes::Bytes::from_static(&[1]);
-    let asked = member.bus.call(&target, Class::Raft, services::READ_INDEX, member.id.0, payload, ROUND_TIMEOUT);
-    let answer = asked.await.map_err(ReadError::Leader)?;
+    let asked = member.confirming(leader, |term| {
+        let payload = wire::read_index_request(term);
+        member.bus.call(&target, Class::Raft, services::READ_INDEX, member.id.0, payload, ROUND_TIMEOUT)
+    });
+    let answer = asked.await.ok_or(ReadError::NotLeader { leader: None })?.map_err(ReadError::Leader)?;
     let answer = wire::read_read_index(&answer);
     let (index, time_ms) = answer.map_err(|error| ReadError::Leader(BusError::Refused(error.to_string())))?;
     Ok(ReadPoint { index: LogIndex(index), time_ms })
 }
 
 impl Member {
+    /// Confirms this node's leadership by a round of heartbeats, which also renews its lease. Returns the commit index.
+    pub(super) async fn read_index_by_core(self: &Arc<Self>) -> Outcome {
+        Rounds::join(self, |member| &member.reads.by_core, self.bus.runtime(), ask_core).await
+    }
+
     /// Returns the leader's read point. The time is read before the index, so that no later entry has an earlier time.
-    pub(super) async fn leader_read_point(self: &Arc<Self>) -> Outcome {
+    pub(super) async fn leader_read_point(self: &Arc<Self>, confirmation: Option<Confirmation>) -> Outcome {
         let time_ms = self.reads.time.get().map(|time| time());
-        Ok(ReadPoint { time_ms, ..self.reads.of_leader(self).await? })
+        let index = match self.leading() {
+            Some(leading) if self.is_confirmed(&leading, confirmation) => leading.index,
+            // `ask_followers` needs this node's workers, for which a read on another node must not wait.
+            _ => self.read_index_by_core().await?.index,
+        };
+        Ok(ReadPoint { index, time_ms })
+    }
+
+    async fn read_index_here(self: &Arc<Self>, confirmation: Option<Confirmation>) -> Outcome {
+        match self.leading() {
+            Some(leading) if self.is_confirmed(&leading, confirmation) => Ok(leading.index.into()),
+            Some(_) => Rounds::join(self, |member| &member.reads.by_votes, &Handle::current(), ask_followers).await,
+            None => self.read_index_by_core().await,
+        }
     }
 }
 
 impl Group {
     /// Confirms with a quorum that this node is the leader, and returns the index that must be applied before a read is
-    /// linearizable ([`Group::wait_applied`]). Concurrent calls share a round.
-    pub(crate) async fn read_index(&self) -> Result<LogIndex, ReadError> {
+    /// linearizable ([`Group::wait_applied`]). Concurrent calls share a round. `confirmation` is the one that came with
+    /// the read, if it was forwarded ([`Group::confirming`]).
+    pub(crate) async fn read_index(&self, confirmation: Option<Confirmation>) -> Result<LogIndex, ReadError> {
         match self.member() {
-            Some(member) => Ok(member.reads.of_leader(member).await?.index),
+            Some(member) => Ok(member.read_index_here(confirmation).await?.index),
             // A standalone group has no other voter, so its applied state is current.
             None if self.read_gate() => Ok(self.applied().unwrap_or_default()),
             None => Err(ReadError::NotLeader { leader: None }),
@@ -203,11 +243,16 @@ impl Group {
             Some(_) if self.gate().stopped.load(SeqCst) || self.gate().contradicted.load(SeqCst) => {
                 return Err(ReadError::Stopped);
             }
-            Some(member) => member.reads.of_any(member).await?,
-            None => self.read_index().await?.into(),
+            Some(member) => Rounds::join(member, |it| &it.reads.remote, member.bus.runtime(), ask_leader).await?,
+            None => self.read_index(None).await?.into(),
         };
         self.wait_applied(point.index).await?;
         Ok(point)
+    }
+
+    /// Injects a bug that gives a read index without any follower's confirmation, as long as the lease seems to hold.
+    pub(crate) fn plant_reads_without_confirmation(&self) {
+        self.member().inspect(|member| member.reads.skips_confirmation.store(true, Relaxed));
     }
 
     /// Allows commit notices to be delayed by up to [`COMMIT_NOTICE_DELAY`](crate::limits::COMMIT_NOTICE_DELAY), which
@@ -234,6 +279,9 @@ impl Group {
     /// partitioned replica may never learn of the commit, and a leader cannot commit while its followers wait for a
     /// snapshot. A timeout is reported as [`ReadError::Leader`].
     pub(crate) async fn wait_applied(&self, index: LogIndex) -> Result<(), ReadError> {
+        if self.applied() >= Some(index) {
+            return Ok(());
+        }
         match tokio::time::timeout(ROUND_TIMEOUT, self.gate().applied(index)).await {
             Ok(applied) => applied.map_err(|_| ReadError::Stopped),
             Err(_) => Err(ReadError::Leader(BusError::Timeout)),

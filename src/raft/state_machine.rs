@@ -170,7 +170,7 @@ impl Adapter {
             if membership.get_joint_config().len() > 1 {
                 FailPoint::Joint.reach();
             }
-            self.membership = StoredMembership::new(Some(id), membership);
+            self.set_membership(StoredMembership::new(Some(id), membership));
         }
         self.note_applied(id);
         if let Some(responder) = responder {
@@ -184,6 +184,11 @@ impl Adapter {
         entry
             .filter(|entry| entry.log_id == id)
             .ok_or_else(|| io::Error::other(format!("committed entry {id} is not in the log")))
+    }
+
+    fn set_membership(&mut self, stored: StoredMembership) {
+        self.gate.quorum.note_applied(stored.membership());
+        self.membership = stored;
     }
 
     fn note_applied(&mut self, id: LogId) {
@@ -277,7 +282,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         let (machine, file) = installed.map_err(|error| self.failed(error))?;
         *self.machine.get_mut() = Some(machine);
         *self.current.0.lock() = Some(Snapshot { meta: meta.clone(), snapshot: file });
-        self.membership = meta.last_membership.clone();
+        self.set_membership(meta.last_membership.clone());
         if let Some(id) = meta.last_log_id {
             self.gate.note_given(id);
             self.note_applied(id);

@@ -14,7 +14,7 @@ impl Group {
         let quiescence = &self.gate().quiescence;
         if let Some(member) = self.member().filter(|_| quiescence.is_stale()) {
             // A failed heartbeat round is ignored: without a quorum, openraft rejects the entry and reports why.
-            Box::pin(quiescence.wake_for_entry(member.node.0, member.reads.of_leader(member))).await;
+            Box::pin(quiescence.wake_for_entry(member.node.0, member.read_index_by_core())).await;
         }
     }
 }

@@ -15,6 +15,8 @@
 //! vote answer       version u8 = 1 | vote | granted u8 | option log id: last
 //! ballot            version u8 = 1 | standing u8: 0 whole, 1 cut, 2 unknown | accepts loss u8 | vote answer
 //! transfer request  version u8 = 1 | vote | to node u64 | option log id: last
+//! read request      empty | 1 u8: the time is requested | since level 9, optionally a confirmation
+//! confirmation      version u8 = 1 | term u64
 //! read answer       version u8 = 1 | index u64 | time in ms i64, only if requested
 //! snapshot request  version u8 = 1 | step u8
 //!                   step 0 begin    vote | length u64 | check u32 | header length u32 | header
@@ -241,6 +243,28 @@ pub(super) fn read_transfer(bytes: &[u8]) -> Result<Transfer, DecodeError> {
     Ok(request)
 }
 
+pub(super) fn confirmation(term: u64) -> Vec<u8> {
+    [&[VERSION][..], &term.to_le_bytes()].concat()
+}
+
+pub(super) fn read_confirmation(bytes: &[u8]) -> Result<u64, DecodeError> {
+    let mut reader = versioned(bytes)?;
+    let term = reader.u64()?;
+    reader.end()?;
+    Ok(term)
+}
+
+/// Encodes a request for a read index and the leader's time. `term` is the one that the sender confirms.
+pub(super) fn read_index_request(term: Option<u64>) -> Vec<u8> {
+    [vec![1], term.map(confirmation).unwrap_or_default()].concat()
+}
+
+/// Returns whether the time is requested, and the confirmed term.
+pub(super) fn read_read_index_request(bytes: &[u8]) -> Result<(bool, Option<u64>), DecodeError> {
+    let term = bytes.get(1..).filter(|rest| !rest.is_empty()).map(read_confirmation).transpose()?;
+    Ok((!bytes.is_empty(), term))
+}
+
 /// Encodes a read index response. The leader's time is included only if it was requested.
 pub(super) fn read_index(index: u64, time_ms: Option<i64>) -> Vec<u8> {
     let time = time_ms.map(i64::to_le_bytes);
@@ -461,6 +485,11 @@ mod tests {
         assert_eq!(read_read_index(&bytes), Ok((77, None)));
         every_cut_is_an_error(&bytes, |bytes| read_read_index(bytes));
         assert_eq!(read_read_index(&read_index(77, Some(-5))), Ok((77, Some(-5))));
+        every_cut_is_an_error(&confirmation(4).into(), |bytes| read_confirmation(bytes));
+        assert_eq!(read_index_request(None), [1], "as release 0.8.0 sends it");
+        for term in [None, Some(4)] {
+            assert_eq!(read_read_index_request(&read_index_request(term)), Ok((true, term)));
+        }
     }
 
     #[test]

@@ -72,6 +72,10 @@ impl Shard {
             Bug::PanicHalfWay => PanicWhen::HalfWay,
             Bug::PanicExpiry => PanicWhen::Expiry,
             Bug::ReadWithoutLease => return self.group().plant_reads_without_lease(),
+            Bug::ReadWithoutConfirmation => {
+                self.group().plant_reads_without_lease();
+                return self.group().plant_reads_without_confirmation();
+            }
             Bug::ProposerPanics => {
                 let decide = Box::new(|_: &_, _, _: &mut Encoder<'_>| panic!("DEBUG PLANT: the proposer was to panic"));
                 self.queue.submit_task(Task { decide, done: Box::new(|_applied| ()) });

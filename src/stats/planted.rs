@@ -19,8 +19,10 @@ macro_rules! bugs {
 bugs! {
     /// SET is acknowledged when it is queued.
     AcknowledgeBeforeCommit = "ACKNOWLEDGE-BEFORE-COMMIT",
-    /// A leader reads without confirming that it still leads.
+    /// A leader's lease never ends, as if its clock were frozen.
     ReadWithoutLease = "READ-WITHOUT-LEASE",
+    /// As `ReadWithoutLease`, and a read index needs no follower's confirmation either.
+    ReadWithoutConfirmation = "READ-WITHOUT-CONFIRMATION",
     /// Reads in a batch panic, such as those that other nodes forward.
     PanicInReads = "PANIC-IN-READS",
     /// The task that writes to the log panics.

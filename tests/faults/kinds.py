@@ -12,7 +12,7 @@ from network import bridge, isolate, one_way
 CUTS = ("isolate", "one_way", "bridge", "partition")
 DEFECTS = {
     "acknowledge": "ACKNOWLEDGE-BEFORE-COMMIT", "read": "READ-WITHOUT-LEASE", "repeat": "REPEAT-LOST-WRITE", "no-fence": "NO-FENCE",
-    "resend": "RESEND",
+    "resend": "RESEND", "unconfirmed": "READ-WITHOUT-CONFIRMATION",
 }  # fmt: skip
 
 

@@ -54,6 +54,12 @@ def test_ordinary_round_finds_reads_without_lease():
 
 @pytest.mark.heavy
 @pytest.mark.usefixtures("debug_build")
+def test_ordinary_round_finds_reads_without_confirmation():
+    play("lease", "isolate", "--planted", "unconfirmed")
+
+
+@pytest.mark.heavy
+@pytest.mark.usefixtures("debug_build")
 def test_ordinary_round_finds_early_acknowledgements():
     play_with_lease("isolate", "--planted", "acknowledge")
 

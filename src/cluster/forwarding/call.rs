@@ -4,14 +4,32 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::wire::with_term;
 use crate::bus::{Body, Bus, BusError, Class, Urgency};
 use crate::cluster::node::router::Target;
 use crate::cluster::node::services;
 use crate::limits::FORWARD_TIMEOUT;
-use crate::types::NodeId;
+use crate::shard::CommandBatch;
+use crate::types::{NodeId, ReadPolicy};
 
 /// The timeout of the pings that open a connection or check a former leader, and the interval between those checks.
 const GRACE: Duration = Duration::from_millis(500);
+
+/// Sends `batch`, encoded as `request`, to `leader`. Reads for which the leader needs a quorum carry the local
+/// replica's confirmation, and time out if it does not hold until the response.
+pub(super) async fn call_with_batch(
+    bus: &Bus,
+    target: &Target,
+    leader: NodeId,
+    (batch, policy): (&CommandBatch, ReadPolicy),
+    request: Vec<u8>,
+) -> Result<Bytes, BusError> {
+    let send = |term| call(bus, target, (leader, services::FORWARD), with_term(request, term), batch.is_read_only());
+    match target.local().filter(|_| policy == ReadPolicy::ReadIndex && batch.has_no_effect()) {
+        Some(shard) => shard.group().confirming(leader, send).await.unwrap_or(Err(BusError::Timeout)),
+        None => send(None).await,
+    }
+}
 
 /// Sends a request to `leader`. Once the local replica, if any, sees another leader, stops waiting: at once if
 /// `only_reads`, otherwise when the old leader stops responding.

@@ -14,16 +14,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::call::{call, connect};
+use super::call::{call_with_batch, connect};
 use super::recovery::{cancel, recover};
 use super::reroute::{Hints, Rerouting};
 use super::wire::{Answered, read_logged_answer, request, request_with_texts};
 use crate::bus::BusError;
 use crate::clock;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::node::errors::{LOST_READ, NO_LEADER, PANICKED, REPLIES_OVER_LIMIT, TOO_LARGE, UNKNOWN};
 use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::Target;
-use crate::cluster::node::{ClusterNode, services};
 use crate::command::CommandOutcome;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::runtime::join_all;
@@ -258,7 +258,7 @@ impl Delivery<'_> {
     /// Sends the batch once. Returns `None` if the leader has returned it because it is still waiting.
     async fn send(&mut self, leader: NodeId) -> Option<Outcome> {
         let Self { node, target, mailbox, options, .. } = *self;
-        let (only_reads, sent) = (self.batch.is_read_only(), clock::instant());
+        let sent = clock::instant();
         let payload =
             if self.has_texts { request_with_texts(self.batch, options) } else { request(self.batch, options) };
         node.forwarding.count_forwarded();
@@ -282,7 +282,7 @@ impl Delivery<'_> {
         };
         let answer = tokio::select! {
             biased;
-            answer = call(&node.bus, target, (leader, services::FORWARD), payload, only_reads) => answer,
+            answer = call_with_batch(&node.bus, target, leader, (batch, options.policy), payload) => answer,
             outcome = dropped => return Some(outcome),
         };
         let bytes = match answer {

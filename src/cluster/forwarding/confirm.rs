@@ -1,10 +1,10 @@
 //! Enforces `ReadPolicy::ReadIndex` for bus requests that have no policy field, which a leader serves under its lease.
 
-use super::call::call;
+use super::call::call_with_batch;
 use super::wire::{Answered, read_logged_answer, request};
+use crate::cluster::node::ClusterNode;
 use crate::cluster::node::leader::Replica;
 use crate::cluster::node::router::Target;
-use crate::cluster::node::{ClusterNode, services};
 use crate::resp::Protocol;
 use crate::shard::{CommandBatch, ExecuteOptions};
 use crate::types::{NodeId, ReadPolicy};
@@ -24,8 +24,8 @@ pub(crate) async fn confirm(
         Replica::At(leader) => *leader,
     };
     let options = ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy, count: false };
-    let payload = request(&CommandBatch::default(), options);
-    let answer = Box::pin(call(&node.bus, target, (leader, services::FORWARD), payload, true)).await;
+    let batch = CommandBatch::default();
+    let answer = Box::pin(call_with_batch(&node.bus, target, leader, (&batch, policy), request(&batch, options))).await;
     match read_logged_answer(&answer.map_err(|_| None)?, 0, drop) {
         Ok(Answered::Done(..)) => Ok(()),
         Ok(Answered::NotLeader(other)) => Err(other),

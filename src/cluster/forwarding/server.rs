@@ -6,6 +6,7 @@ use super::wire::{self, answer, answer_with_work, read_request};
 use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
+use crate::raft::Confirmation;
 use crate::shard::{Admission, CLIENT_LEFT, CommandBatch, Executed, Mailbox, Shard};
 use crate::stats::import_hold::IMPORTING;
 use crate::types::ShardId;
@@ -20,7 +21,9 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let Some(shard) = node.shard(ShardId(incoming.group)) else {
                 return Ok(answer(Executed::NotLeader(None)));
             };
-            let (mut batch, options) = read_request(&incoming.payload).map_err(|error| error.to_string())?;
+            let (term, request) = wire::split_term(&incoming.payload);
+            let confirmation = term.map(|term| Confirmation { node: incoming.node, term });
+            let (mut batch, options) = read_request(request).map_err(|error| error.to_string())?;
             if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
                 // A replica that is being moved may be empty, which not even a stale read may see.
                 return Ok(answer(Executed::NotLeader(None)));
@@ -31,7 +34,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             if batch.lacks_source {
                 return Ok(wire::answer_lacks_text());
             }
-            if wire::has_texts(&incoming.payload) {
+            if wire::has_texts(request) {
                 shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
@@ -60,7 +63,8 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let must_flush = must_flush_messages(&shard, &batch);
             let publisher = batch.may_publish().then(|| (Arc::clone(&node), batch.is_told_to_publish()));
             let executing = async move {
-                let executed = shard.reads.unless_stuck(shard.execute(&mut batch, &mailbox, options)).await;
+                let executed = shard.execute_with(&mut batch, &mailbox, options, confirmation);
+                let executed = shard.reads.unless_stuck(executed).await;
                 let executed = match executed {
                     Some(Executed::Done(replies)) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                     // Only the sender can see the client, so it decides whether to try again.

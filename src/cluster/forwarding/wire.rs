@@ -14,6 +14,7 @@
 //!          with flag 32, the slots that all-keys commands apply to: length varint, a `SlotSet`
 //!          with flag 16, the attempt: lane u64 | sequence varint | term varint | index varint
 //!          after code 9, the milliseconds that the reads have waited: varint
+//!          since level 9, reads may have a prefix: 2 u8 | the term in which the sender confirms the leader u64
 //! response version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown; no write was executed. Also sent by a leader that is stopping,
@@ -51,6 +52,7 @@ use crate::stats::command_log::Relayed;
 use crate::types::{LogIndex, NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
 
 const VERSION: u8 = 1;
+const CONFIRMING: u8 = 2;
 const DONE: u8 = 0;
 const NOT_LEADER: u8 = 1;
 const REFUSED: u8 = 2;
@@ -106,6 +108,22 @@ pub(super) fn request_with_texts(batch: &CommandBatch, options: ExecuteOptions) 
     batch.sources.values().for_each(|source| push_sized(&mut out, &source.text));
     out.extend(commands);
     out
+}
+
+/// Prefixes a request with the term that its sender confirms, if any.
+pub(super) fn with_term(mut request: Vec<u8>, term: Option<u64>) -> Vec<u8> {
+    if let Some(term) = term {
+        request.splice(..0, [CONFIRMING].into_iter().chain(term.to_le_bytes()));
+    }
+    request
+}
+
+/// Returns the term that the sender confirms, if any, and the request.
+pub(super) fn split_term(bytes: &[u8]) -> (Option<u64>, &[u8]) {
+    match bytes.strip_prefix(&[CONFIRMING]).and_then(<[u8]>::split_first_chunk) {
+        Some((term, request)) => (Some(u64::from_le_bytes(*term)), request),
+        None => (None, bytes),
+    }
 }
 
 pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions), DecodeError> {
@@ -365,6 +383,10 @@ mod tests {
         for cut in 0..bytes.len() {
             assert!(read_request(&bytes[..cut]).is_err(), "cut at {cut}");
         }
+        for term in [None, Some(7)] {
+            assert_eq!(split_term(&with_term(bytes.clone(), term)), (term, &bytes[..]));
+        }
+        assert!(read_request(split_term(&[CONFIRMING, 7]).1).is_err());
     }
 
     #[test]

@@ -57,7 +57,9 @@ impl Peer {
 
     fn start_append(&self, mut request: wire::Append) -> Result<InFlight<'_>, BusError> {
         self.check_screen()?;
-        request.leader_commit = announced_commit(&request, self.gate.applied_id());
+        let applied = self.gate.applied_id();
+        request.leader_commit = announced_commit(&request, applied);
+        self.gate.quorum.note_request(&request, applied);
         let (term, sent_ns) = (request.vote.leader_id.term, boottime_ns());
         let can_wait = self.heartbeats && self.urgent.load(Relaxed) == 0;
         let (service, urgency) =

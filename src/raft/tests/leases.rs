@@ -50,11 +50,11 @@ async fn a_read_index_is_confirmed_by_answers_to_what_was_sent_after_the_questio
     let cluster = Cluster::three().await;
     let (leader, followers, _, outcome) = cut_off_with_responses_in_flight(&cluster).await;
     let asking = Arc::clone(cluster.group(leader));
-    let mut asked = tokio::spawn(async move { asking.read_index().await });
+    let mut asked = tokio::spawn(async move { asking.read_index(None).await });
     tokio::time::sleep(Duration::from_millis(20)).await;
     answers_arrive(&cluster, leader, followers, outcome).await;
     let early = tokio::time::timeout(Duration::from_millis(200), &mut asked).await;
     assert!(!matches!(early, Ok(Ok(Ok(_)))), "nobody has heard the question: {early:?}");
     followers.iter().for_each(|follower| cluster.hold(leader, *follower, false, false));
-    cluster.group(cluster.leader().await).read_index().await.expect("confirmed");
+    cluster.group(cluster.leader().await).read_index(None).await.expect("confirmed");
 }

@@ -3,6 +3,7 @@
 //! Each node reaches each other node through a separate proxy, so that every direction can be cut.
 
 mod anew;
+mod confirmations;
 mod contract;
 #[path = "../../../tests/crash_image/mod.rs"]
 mod crash_image;

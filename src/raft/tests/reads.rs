@@ -14,10 +14,10 @@ async fn every_replica_can_read_what_was_just_written() {
             assert_eq!(cluster.nodes[&node].machine.numbers().last(), Some(&number));
         }
     }
-    let index = cluster.group(leader).read_index().await.expect("confirmed");
+    let index = cluster.group(leader).read_index(None).await.expect("confirmed");
     assert_eq!(Some(index), cluster.group(leader).applied());
     let follower = cluster.followers(leader)[0];
-    let refused = cluster.group(follower).read_index().await;
+    let refused = cluster.group(follower).read_index(None).await;
     assert_eq!(refused, Err(ReadError::NotLeader { leader: Some(NodeId(leader)) }));
     cluster.group(follower).wait_applied(index).await.expect("applied");
 }
@@ -89,7 +89,7 @@ async fn who_is_cut_off_reads_nothing() {
     // Repeat until the read is refused: responses that were in flight at the cut may still confirm the first reads.
     let refused = async {
         loop {
-            if let Err(error) = cluster.group(old).read_index().await {
+            if let Err(error) = cluster.group(old).read_index(None).await {
                 return error;
             }
         }

@@ -19,7 +19,7 @@ use crate::clock;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandOutcome, CommandSpec};
 use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, LOCK_WAIT_MAX, OUTPUT_CHUNK_BYTES, TURN_MAX_NS};
-use crate::raft::{Leadership, ReadError, Role};
+use crate::raft::{Confirmation, Leadership, ReadError, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::shard::expiry::may_have_met_expired;
@@ -226,12 +226,20 @@ impl Shard {
 
     /// Waits until a read on this replica satisfies `policy`. Returns the read's time, if the leader supplied one.
     pub(crate) async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
+        self.barrier_with(policy, None).await
+    }
+
+    async fn barrier_with(
+        &self,
+        policy: ReadPolicy,
+        confirmation: Option<Confirmation>,
+    ) -> Result<Option<UnixMs>, ReadError> {
         match policy {
             ReadPolicy::Stale => Ok(None),
             _ if self.lifecycle.is_out_of_service() => Err(ReadError::Stopped),
             ReadPolicy::Lease if self.leads() => Ok(None),
             ReadPolicy::Lease | ReadPolicy::ReadIndex => {
-                let index = self.group().read_index().await?;
+                let index = self.group().read_index(confirmation).await?;
                 self.group().wait_applied(index).await.map(|()| None)
             }
             ReadPolicy::Follower => Ok(self.group().follower_read_index().await?.time_ms.map(UnixMs)),
@@ -250,11 +258,22 @@ impl Shard {
     /// Executes a batch on this replica, and waits for its replies. If a transaction has locked its keys, the batch
     /// waits for them on the leader, and is not executed on a follower. Stale reads ignore locks. If the client leaves
     /// during such a wait, the batch is refused with `CLIENT_LEFT`.
-    pub async fn execute(
+    pub fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
+    ) -> impl Future<Output = Executed> {
+        self.execute_with(batch, mailbox, options, None)
+    }
+
+    /// Like [`Self::execute`], with the confirmation that came with forwarded reads.
+    pub(crate) async fn execute_with(
+        self: &Arc<Self>,
+        batch: &mut CommandBatch,
+        mailbox: &Arc<Mailbox>,
+        options: ExecuteOptions,
+        confirmation: Option<Confirmation>,
     ) -> Executed {
         let reads_anywhere = matches!(options.policy, ReadPolicy::Follower | ReadPolicy::Stale);
         let may_run_here = || self.is_leader() || (reads_anywhere && batch.is_read_only());
@@ -302,7 +321,7 @@ impl Shard {
                     };
                 }
             }
-            let executed = self.execute_once(batch, mailbox, options, ticket).await;
+            let executed = self.execute_once(batch, mailbox, options, confirmation, ticket).await;
             let is_moved = matches!(&executed, Executed::Moved(moved) if !moved.slots.is_empty());
             must_wait = mailbox.take_met_lock()
                 && !is_moved
@@ -340,6 +359,7 @@ impl Shard {
         batch: &mut CommandBatch,
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,
+        confirmation: Option<Confirmation>,
         ticket: Option<Ticket>,
     ) -> Executed {
         if self.lifecycle.is_out_of_service() {
@@ -353,7 +373,7 @@ impl Shard {
             let asked_at = clock::now();
             let is_free = policy == ReadPolicy::Stale || (policy == ReadPolicy::Lease && self.leads());
             let barrier_at = (!is_free).then(clock::instant);
-            return match self.barrier(policy).await {
+            return match self.barrier_with(policy, confirmation).await {
                 Ok(told) => {
                     let may_miss = self.locks.has_locks() && policy != ReadPolicy::Stale && batch.is_about_all_keys();
                     if may_miss {

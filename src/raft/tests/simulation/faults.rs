@@ -6,7 +6,7 @@ use std::time::Duration;
 use turmoil::Sim;
 
 use super::world::{Order, World, name};
-use super::{Members, chance};
+use super::{Members, chance, frozen};
 use crate::types::NodeId;
 
 /// The maximum extra latency, on top of `Faults::distance`, while the network is healthy.
@@ -17,6 +17,7 @@ enum End {
     Start(u64),
     Repair(u64, u64),
     Release(u64, u64),
+    Thaw(tokio::runtime::Id),
     Latency,
     Loss,
 }
@@ -151,7 +152,12 @@ impl Faults {
         // Aim half of the faults at the leader, where they have more effect.
         let node = if chance::one_in(2) { world.leader().unwrap_or(any) } else { any };
         let other = 1 + (node - 1 + chance::between(1, self.nodes)) % self.nodes;
-        match chance::between(0, 11) {
+        let kind = chance::between(0, 11);
+        if matches!(kind, 3..=7) && chance::one_in(2) {
+            // Outlast the fault, so that the node is still sure of its lease when messages arrive again.
+            self.freeze(world, node, until + Duration::from_millis(chance::between(0, 1000)));
+        }
+        match kind {
             0..=2 => self.crash(sim, world, node, until),
             3 => {
                 for other in (1..=self.nodes).filter(|other| *other != node) {
@@ -180,6 +186,13 @@ impl Faults {
             }
             _ if chance::one_in(2) => world.tell(node, Order::Snapshot),
             _ => world.tell(node, Order::HandOver(other)),
+        }
+    }
+
+    fn freeze(&mut self, world: &World, node: u64, until: Duration) {
+        if let Some(runtime) = world.live.lock().get(&node).map(|node| node.runtime) {
+            frozen::freeze(runtime);
+            self.ends.push((until, End::Thaw(runtime)));
         }
     }
 
@@ -219,6 +232,7 @@ impl Faults {
                 self.cut.remove(&(a.min(b), a.max(b)));
                 sim.release(name(a), name(b));
             }
+            End::Thaw(runtime) => frozen::thaw(runtime),
             End::Latency => sim.set_max_message_latency(self.distance + USUAL_LATENCY),
             End::Loss => sim.set_fail_rate(0.0),
         }

@@ -12,6 +12,9 @@
 //! fixed members, round trips take up to 250 ms for the whole run. After the faults end, those nodes must keep one
 //! leader and its lease.
 //!
+//! Reads use the lease, a read index, or a read index with the confirmation of a node that forwards them. When a node's
+//! links fail, its lease clock may freeze (`frozen`). One in six seeds stays at the last release's feature level.
+//!
 //! The seed determines the faults, the network, the election timeouts and the order in which tasks wake (`chance`). So
 //! a failed run can be reproduced:
 //!
@@ -27,6 +30,7 @@
 mod chance;
 mod disk;
 mod faults;
+mod frozen;
 mod history;
 mod members;
 mod node;
@@ -41,7 +45,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::FsyncPolicy;
+use crate::level::Level;
 use faults::Faults;
+pub(in crate::raft) use frozen::lease_clock;
 pub(in crate::raft) use runtime::{SeededRng, seeded_rng};
 use world::World;
 
@@ -85,17 +91,25 @@ impl Members {
 enum Defect {
     None,
     ReadsWithoutLease,
+    ReadsWithoutConfirmation,
     AcknowledgesBeforeCommit,
     TrustsNewcomers,
 }
 
 impl Defect {
-    const ALL: [Self; 4] = [Self::None, Self::ReadsWithoutLease, Self::AcknowledgesBeforeCommit, Self::TrustsNewcomers];
+    const ALL: [Self; 5] = [
+        Self::None,
+        Self::ReadsWithoutLease,
+        Self::ReadsWithoutConfirmation,
+        Self::AcknowledgesBeforeCommit,
+        Self::TrustsNewcomers,
+    ];
 
     fn name(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::ReadsWithoutLease => "reads-without-lease",
+            Self::ReadsWithoutConfirmation => "reads-without-confirmation",
             Self::AcknowledgesBeforeCommit => "acknowledges-before-commit",
             Self::TrustsNewcomers => "trusts-newcomers",
         }
@@ -219,6 +233,9 @@ fn one_simulation() {
     let defect = Defect::ALL.into_iter().find(|known| known.name() == defect).unwrap_or(Defect::None);
     let is_changing = std::env::var("KVORUM_SIMULATION_MEMBERS").is_ok_and(|name| name == Members::Changing.name());
     let members = if is_changing { Members::Changing } else { Members::Fixed };
+    if seed % 6 != 5 {
+        Level::OF_BUILD.enforce();
+    }
     // Use a new thread, whose thread-local random state is not initialised yet.
     let thread = std::thread::spawn(move || {
         chance::seed(seed);
@@ -279,9 +296,9 @@ fn a_seed_gives_the_same_run_again() {
 }
 
 /// Returns the first seed that detects a defect, and the failure message.
-fn simulations_until_found(defect: Defect) -> (u64, String) {
+fn simulations_until_found(members: Members, defect: Defect) -> (u64, String) {
     for seed in 1..=20 {
-        if let Err(problem) = simulate(seed, Members::Fixed, defect) {
+        if let Err(problem) = simulate(seed, members, defect) {
             return (seed, problem);
         }
     }
@@ -290,9 +307,16 @@ fn simulations_until_found(defect: Defect) -> (u64, String) {
 
 #[test]
 fn reads_without_a_lease_are_found() {
-    let (seed, problem) = simulations_until_found(Defect::ReadsWithoutLease);
+    let (seed, problem) = simulations_until_found(Members::Fixed, Defect::ReadsWithoutLease);
     println!("found by seed {seed}: {problem}");
     assert!(problem.contains("is stale"), "{problem}");
+}
+
+#[test]
+fn reads_without_a_confirmation_are_found() {
+    let (seed, problem) = simulations_until_found(Members::Fixed, Defect::ReadsWithoutConfirmation);
+    println!("found by seed {seed}: {problem}");
+    assert!(problem.contains("is stale") && !problem.contains("\"lease\""), "{problem}");
 }
 
 #[test]
@@ -304,7 +328,7 @@ fn trusting_newcomers_is_found() {
 
 #[test]
 fn acknowledging_before_the_commit_is_found() {
-    let (seed, problem) = simulations_until_found(Defect::AcknowledgesBeforeCommit);
+    let (seed, problem) = simulations_until_found(Members::Fixed, Defect::AcknowledgesBeforeCommit);
     println!("found by seed {seed}: {problem}");
     assert!(problem.contains("is lost") || problem.contains("is stale"), "{problem}");
 }

@@ -1,22 +1,26 @@
 //! A simulated node and its clients.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::super::super::{ClusterOptions, Group, GroupOptions, LogOptions, ProposeError, Role, SharedLog, rebuild};
+use super::super::super::{
+    ClusterOptions, Confirmation, Group, GroupOptions, LogOptions, ProposeError, Role, SharedLog, rebuild,
+};
 use super::super::{CLUSTER, GROUP, Machine, propose_later};
 use super::history::{Outcome, Read};
 use super::world::{Live, Order, PORT, World, address, name, now, pause};
-use super::{Defect, Members, chance, members};
-use crate::bus::{Bus, BusOptions};
+use super::{Defect, Members, chance, frozen, members};
+use crate::bus::{Answer, Bus, BusOptions, Class, Incoming, SERVICE_FIRST_FREE};
+use crate::codec;
 use crate::types::NodeId;
 
 const WRITERS: u64 = 2;
-const READERS: u64 = 2;
+const READERS: u64 = 3;
+const FORWARD: u8 = SERVICE_FIRST_FREE;
 /// How many entries a purge keeps although a snapshot has them. Few, so that a node that was down needs the snapshot.
 const TAIL_ENTRIES: u64 = 20;
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,6 +38,8 @@ pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
     for other in (1..=world.nodes).filter(|other| *other != id) {
         bus.set_address(NodeId(other), &address(other));
     }
+    let weak = Arc::downgrade(&world);
+    bus.serve(FORWARD, Arc::new(move |incoming| Box::pin(serve_forwarded(weak.clone(), id, incoming))));
     let dir = world.dir.path().join(name(id));
     let options = LogOptions {
         files: Arc::new(world.disks[&id].clone()),
@@ -68,6 +74,7 @@ pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
         let group = Arc::new(Group::open(options, machine.clone()).await?);
         match world.defect {
             Defect::ReadsWithoutLease => group.plant_reads_without_lease(),
+            Defect::ReadsWithoutConfirmation => group.plant_reads_without_confirmation(),
             Defect::TrustsNewcomers if is_newcomer => group.member().expect("it has a bus").trust()?,
             _ => {}
         }
@@ -87,7 +94,8 @@ pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
 /// Serves clients until the replica is removed or must be emptied, and then closes it.
 async fn serve(world: &Arc<World>, id: u64, group: Arc<Group>, machine: Machine) {
     let (orders, told) = mpsc::unbounded_channel();
-    world.live.lock().insert(id, Live { group: Arc::clone(&group), machine: machine.clone(), orders });
+    let runtime = tokio::runtime::Handle::current().id();
+    world.live.lock().insert(id, Live { group: Arc::clone(&group), machine: machine.clone(), orders, runtime });
     let mut tasks = JoinSet::new();
     for _ in 0..WRITERS {
         tasks.spawn(write(Arc::clone(world), Arc::clone(&group)));
@@ -146,29 +154,52 @@ async fn write(world: Arc<World>, group: Arc<Group>) {
     }
 }
 
+/// The length of a list, and its last number.
+type Seen = (usize, Option<u64>);
+
 async fn read(world: Arc<World>, node: u64, group: Arc<Group>, machine: Machine) {
     loop {
         pause(2, 30).await;
         let invoked = now();
-        let (how, may_read) = match chance::between(0, 3) {
-            0 => ("lease", group.read_gate()),
-            // Between write bursts, mostly skip this quorum check, so that only quiescence renews the leader's lease.
-            1 if world.is_lull() && !chance::one_in(200) => continue,
-            1 => {
-                let read = async {
-                    let index = group.read_index().await?;
-                    group.wait_applied(index).await
-                };
-                ("read-index", matches!(tokio::time::timeout(TIMEOUT, read).await, Ok(Ok(()))))
-            }
-            _ => {
-                let read = group.follower_read_index();
-                ("follower", matches!(tokio::time::timeout(TIMEOUT, read).await, Ok(Ok(_))))
-            }
+        let (how, seen) = match chance::between(0, 4) {
+            // A lease is known to be unsafe on a frozen clock.
+            0 => ("lease", (!frozen::is_frozen() && group.read_gate()).then(|| machine.end())),
+            // Between write bursts, mostly skip these quorum checks, so that only quiescence renews the leader's lease.
+            1 | 2 if world.is_lull() && !chance::one_in(if frozen::is_frozen() { 2 } else { 200 }) => continue,
+            1 => ("read-index", in_time(read_as_leader(&group, &machine, None)).await),
+            2 => ("forwarded", in_time(forward(&world, &group)).await),
+            _ => ("follower", in_time(async { group.follower_read_index().await.ok().map(|_| machine.end()) }).await),
         };
-        if may_read {
-            let (length, last) = machine.end();
+        if let Some((length, last)) = seen {
             world.history.lock().read(Read { node, how, invoked, returned: now(), length, last });
         }
     }
+}
+
+async fn in_time(read: impl Future<Output = Option<Seen>>) -> Option<Seen> {
+    tokio::time::timeout(TIMEOUT, read).await.ok()?
+}
+
+async fn read_as_leader(group: &Group, machine: &Machine, confirmation: Option<Confirmation>) -> Option<Seen> {
+    group.wait_applied(group.read_index(confirmation).await.ok()?).await.ok()?;
+    Some(machine.end())
+}
+
+/// Sends a read to the known leader or, as a node with outdated information would, to any node.
+async fn forward(world: &World, group: &Group) -> Option<Seen> {
+    let known = group.leadership().borrow().leader.filter(|_| !chance::one_in(3));
+    let to = known.unwrap_or_else(|| NodeId(chance::between(1, world.nodes + 1)));
+    let (bus, target) = (&group.member()?.bus, to.into());
+    let send = |term: Option<u64>| {
+        bus.call(&target, Class::Forward, FORWARD, 0, codec::encode(&term).expect("it encodes"), TIMEOUT)
+    };
+    codec::decode(&group.confirming(to, send).await?.ok()?).expect("it decodes")
+}
+
+async fn serve_forwarded(world: Weak<World>, id: u64, incoming: Incoming) -> Answer {
+    let replica = |world: Arc<World>| world.live.lock().get(&id).map(|it| (Arc::clone(&it.group), it.machine.clone()));
+    let (group, machine) = world.upgrade().and_then(replica).ok_or("no replica")?;
+    let term: Option<u64> = codec::decode(&incoming.payload).expect("it decodes");
+    let seen = read_as_leader(&group, &machine, term.map(|term| Confirmation { node: incoming.node, term })).await;
+    Ok(codec::encode(&seen).expect("it encodes").into())
 }

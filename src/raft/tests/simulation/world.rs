@@ -13,7 +13,7 @@ use super::super::super::{FsyncPolicy, Group};
 use super::super::Machine;
 use super::disk::Disk;
 use super::history::History;
-use super::{Defect, Members, chance, elapsed};
+use super::{Defect, Members, chance, elapsed, frozen};
 
 pub(super) const PORT: u16 = 9000;
 
@@ -29,6 +29,7 @@ pub(super) struct Live {
     pub(super) group: Arc<Group>,
     pub(super) machine: Machine,
     pub(super) orders: mpsc::UnboundedSender<Order>,
+    pub(super) runtime: tokio::runtime::Id,
 }
 
 pub(super) struct World {
@@ -163,9 +164,9 @@ impl World {
         }
     }
 
-    /// Returns the leader, if one holds a valid lease.
+    /// Returns the leader, if one holds a lease that is valid by the true time.
     pub(super) fn leader(&self) -> Option<u64> {
-        self.live.lock().iter().find(|(_, node)| node.group.read_gate()).map(|(id, _)| *id)
+        frozen::with_true_time(|| self.live.lock().iter().find(|(_, node)| node.group.read_gate()).map(|(id, _)| *id))
     }
 
     /// Checks that at most one node holds a valid lease.
