@@ -5,7 +5,9 @@
 use std::io;
 use std::sync::Arc;
 
-use super::super::types::{Entry, LogId};
+use bytes::Bytes;
+
+use super::super::types::{Entry, EntryPayload, LogId};
 use super::storage::read_run;
 use super::{GroupView, SharedLog};
 use crate::types::{LogIndex, ShardId};
@@ -36,6 +38,18 @@ impl GroupView {
     pub(crate) fn id_of(&self, index: LogIndex) -> io::Result<Option<LogId>> {
         let read = self.read_applied(index, index, 0)?.first().map(|entry| entry.log_id);
         Ok(read.or_else(|| self.purged().filter(|purged| purged.index == index.0)))
+    }
+
+    /// Returns the payload of the last entry that has one, even if a snapshot covers that entry. Blocking.
+    pub(crate) fn last_payload(&self) -> io::Result<Option<Bytes>> {
+        for index in (0..=self.last_index().unwrap_or_default().0).rev().map(LogIndex) {
+            match self.read_applied(index, index, 0)?.pop().map(|entry| entry.payload) {
+                Some(EntryPayload::Normal(payload)) => return Ok(Some(payload.0)),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        Ok(None)
     }
 
     /// Reads `first..=last`, up to about `bytes_max`. Returns no entries if `first` is not in the log. Blocking.

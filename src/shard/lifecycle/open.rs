@@ -17,7 +17,7 @@ use crate::shard::expiry::ActiveExpiry;
 use crate::shard::locks::Locking;
 use crate::shard::moving::Keyspaces;
 use crate::shard::outcomes::Outcomes;
-use crate::shard::queue::Queue;
+use crate::shard::queue::{Queue, encoding};
 use crate::shard::read::Reads;
 use crate::shard::recovery::Recovery;
 use crate::shard::recovery::history::History;
@@ -43,6 +43,9 @@ impl Shard {
     pub async fn open(options: ShardOptions) -> Result<Arc<Self>, ShardError> {
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
         let shard = Self::assemble(&options, SlowScripts::open(&options.dir, log_end)?, log_end)?;
+        if shard.is_replicated() {
+            block_in_place(|| encoding::inherit_from_log(&shard));
+        }
         let machine = Machine::new(Arc::clone(&shard));
         let group_options = GroupOptions {
             id: options.id,

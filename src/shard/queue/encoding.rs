@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::settings::Settings;
 use super::{Queue, completion};
 use crate::shard::Shard;
 use crate::storage::EncodingSettings;
@@ -21,6 +22,15 @@ impl Queue {
         if self.inherits_encoding.load(Ordering::Relaxed) {
             settings.encoding.clone_from(encoding);
         }
+    }
+}
+
+/// Starts a replica with the values of its last entry, because a snapshot does not have them. Blocking.
+pub(in crate::shard) fn inherit_from_log(shard: &Shard) {
+    // An unreadable entry is reported if the group needs it.
+    let payload = shard.log.view(shard.id()).last_payload().ok().flatten();
+    if let Some(settings) = payload.and_then(|payload| Settings::of(&payload).ok()) {
+        shard.queue.inherit_encoding(&settings.encoding);
     }
 }
 
