@@ -10,6 +10,7 @@
 //! `spawn`, `spawn_blocking` and `join_all` box their arguments, so that tokio's task code is not compiled again for
 //! each type of future.
 
+mod relief;
 mod run_queue;
 mod tasks;
 
@@ -23,12 +24,15 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 use crate::limits::THREAD_STACK_BYTES;
+pub(crate) use relief::Relief;
 pub(crate) use run_queue::spawn_queued;
 pub(crate) use run_queue::{RunQueue, has_waited_in_queue, queued};
 pub use tasks::spawn;
 pub(crate) use tasks::spawn_blocking;
 pub(crate) use tasks::{join_all, run_blocking, spawn_on};
 
+/// The name of the threads that serve clients.
+pub(crate) const WORKER_THREADS: &str = "kvorum-worker";
 /// The name of the threads that run the bus and the raft groups.
 pub(crate) const RAFT_THREADS: &str = "kvorum-raft";
 

@@ -276,5 +276,16 @@ pub(super) fn release_others() {
     }
 }
 
+/// Like [`release_others`], but the tasks that the current one wakes after `work` still run on this thread.
+pub(super) fn releasing_others<T>(work: impl FnOnce() -> T) -> T {
+    let mut runner = CURRENT.take();
+    if let Some(runner) = runner.as_mut().filter(|runner| !runner.tasks.is_empty()) {
+        runner.queue.start_runner(std::mem::take(&mut runner.tasks));
+    }
+    let result = work();
+    CURRENT.set(runner);
+    result
+}
+
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::runtime::{block_in_place, start_threads, yield_to_ready};
+use crate::runtime::{Relief, block_in_place, start_threads, yield_to_ready};
 
 const NEVER: Duration = Duration::from_secs(30);
 
@@ -63,6 +63,23 @@ fn a_task_that_blocks_holds_up_no_other() {
         let (sender, receiver) = mpsc::channel();
         let _behind = queue.spawn(Box::pin(async move { sender.send(()).unwrap() }));
         block_in_place(|| receiver.recv_timeout(NEVER)).unwrap();
+    });
+}
+
+#[test]
+fn a_brief_block_that_lasts_holds_up_no_other_task() {
+    on_queue(1, async |queue| {
+        let mut relief = Relief::default();
+        for earlier_calls in [0, 1, 3000] {
+            (0..earlier_calls).for_each(|_| relief.block(|| ()));
+            let (sender, receiver) = mpsc::channel();
+            let _behind = queue.spawn(Box::pin(async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                sender.send(()).unwrap();
+            }));
+            relief.block(|| receiver.recv_timeout(NEVER)).unwrap();
+            yield_to_ready().await;
+        }
     });
 }
 

@@ -7,7 +7,7 @@ use super::daemon::{self, Role};
 use super::{run::run, runtime_files};
 use crate::datadir::DataDir;
 use crate::level::Level;
-use crate::runtime::{RunQueue, start_threads};
+use crate::runtime::{RunQueue, WORKER_THREADS, start_threads};
 use crate::server::monitoring::logging;
 use crate::settings::{Setting, Settings};
 
@@ -30,7 +30,7 @@ pub fn serve(settings: Settings) -> anyhow::Result<()> {
 }
 
 fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
-    let workers = start_threads("kvorum-worker", settings.io_threads())?;
+    let workers = start_threads(WORKER_THREADS, settings.io_threads())?;
     RunQueue::install(workers.handle())?;
     let is_converted = || matches!(settings.instance().find(), Ok(Some(path)) if DataDir::is_converted(&path));
     if !settings.bool(Setting::ClusterEnabled) && is_converted() {
