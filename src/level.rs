@@ -110,6 +110,8 @@ impl Level {
     pub(crate) const FITTING_COMMANDS: Self = Self(9);
     /// A leader returns a forwarded read that has waited for long, so that its node can check for the client.
     pub(crate) const BOUNDED_WAITS: Self = Self(9);
+    /// The write-ahead log may have padding records.
+    pub(crate) const PADDED_LOG: Self = Self(9);
     /// A transfer of subscriber counts has an end marker, and a starting node asks for the counts.
     pub(crate) const COUNTS_IN_PIECES: Self = Self(9);
 }

@@ -221,9 +221,13 @@ pub(crate) const LOG_INDEX_STRIDE_BYTES: u64 = 16 * 1024;
 pub(crate) const LOG_READ_CHUNK_BYTES: usize = 64 * 1024;
 /// Unsynced bytes at which `appendfsync everysec` syncs before the second is over.
 pub(crate) const LOG_UNSYNCED_MAX_BYTES: u64 = 8 * 1024 * 1024;
-/// If an fsync takes at most this long on average, the appending task does it itself: handing it to another thread
-/// would cost about as much.
-pub(crate) const LOG_TASK_SYNC_MAX_US: u64 = 150;
+/// If a write and its sync usually take at most this long, the appending task does them itself: handing them to another
+/// thread would add much to that time.
+pub(crate) const LOG_TASK_SYNC_MAX_US: u64 = 300;
+/// If a write and its sync usually take longer than this, syncs overlap. On a quicker disk that costs more than it gains.
+pub(crate) const LOG_SLOW_SYNC_US: u64 = 500;
+/// Syncs of the log that may overlap. Each takes a thread, a file descriptor and at least a page of the log.
+pub(crate) const LOG_SYNCS_IN_FLIGHT_MAX: usize = 6;
 /// A write or sync of the log that is overdue by this much marks the disk as stalled.
 pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(2);
 /// How long opening a group waits for the previous owner of its part of the log.

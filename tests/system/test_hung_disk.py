@@ -32,11 +32,14 @@ def write(node, key, megabytes):
 @pytest.mark.parametrize("fsync", ["everysec", "always"])
 def test_a_standalone_server_names_its_hung_disk(server, fsync):
     node = server({"http-port": free_port(), "appendfsync": fsync}, conditions={})
-    node.call("SET", "key", "before")
-    node.impose(is_disk_hung=True)
     with node.client(60) as writer:
+        # If these syncs are quick, the thread that serves the clients does the next one itself.
+        for _ in range(200):
+            writer.call("SET", "key", "before")
+        node.impose(is_disk_hung=True)
         writer.send(Client.encode(["SET", "key", "during"]))
         wait_for_problem(node, "disk-stalled", "disk")
+        assert fsync == "everysec" or node.call("GET", "key") == b"before"
         wait_for_metric(node, "disk-stalled")
         assert "[critical: disk-stalled]" in status_text(node, 3)
         wait_until("the metric shows the age of the sync", lambda: stall_seconds(node) >= 3)

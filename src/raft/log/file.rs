@@ -2,10 +2,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 pub trait LogFile: Send + Sync {
@@ -19,6 +21,17 @@ pub trait LogFile: Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     fn truncate(&self, length: u64) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
+    /// Opens another descriptor of this file for writing, whatever its name is by now. The log works without.
+    fn reopen(&self, _access: Access) -> io::Result<Arc<dyn LogFile>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Cached,
+    /// `O_DIRECT`: the address, offset and length of a write must be multiples of the page size.
+    Direct,
 }
 
 pub trait LogFiles: Send + Sync {
@@ -64,6 +77,13 @@ impl LogFile for File {
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
+
+    fn reopen(&self, access: Access) -> io::Result<Arc<dyn LogFile>> {
+        let flags = if access == Access::Direct { OFlags::DIRECT } else { OFlags::empty() };
+        // Unlike `dup`, this gives the descriptor its own flags and its own record of reported errors.
+        let path = format!("/proc/self/fd/{}", self.as_raw_fd());
+        Ok(Arc::new(File::from(rustix::fs::open(path, flags | OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?)))
+    }
 }
 
 impl LogFiles for OsFiles {
@@ -90,6 +110,24 @@ impl LogFiles for OsFiles {
     fn sync_open_dir(&self, _: &Path, open: &File) -> io::Result<()> {
         open.sync_all()
     }
+}
+
+/// Reads until `buffer` is full or the file ends.
+pub(super) fn read_full(file: &dyn LogFile, mut buffer: &mut [u8], mut offset: u64) -> io::Result<usize> {
+    let mut total = 0;
+    while !buffer.is_empty() {
+        match file.read_at(buffer, offset) {
+            Ok(0) => break,
+            Ok(read) => {
+                total += read;
+                offset += read as u64;
+                buffer = &mut buffer[read..];
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(total)
 }
 
 pub(super) fn write_all(file: &dyn LogFile, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -13,7 +13,7 @@
 //! # Invariants
 //! - The log contains a prefix of the queued records: if a crash loses a record, it also loses all later ones.
 //! - A vote is durable before [`GroupLog`] reports it as saved, whatever the fsync policy.
-//! - Syncs of segments in use never overlap, and after one has failed, no later sync counts as successful.
+//! - After a sync has failed, no sync that began later counts as successful (`syncs`, `overlap`).
 //! - Only the last segment can have a torn tail. An unreadable record in any other segment, or before the last known
 //!   sync, is corruption. If a group may have lost data and the node has no peers, the log refuses to open.
 //!   Otherwise each affected group recovers separately (`damage`).
@@ -33,10 +33,12 @@
 
 mod archiving;
 mod damage;
+mod direct;
 mod file;
 mod flushes;
 mod group;
 mod mount;
+mod overlap;
 mod owner;
 mod prefetch;
 mod queue;
@@ -49,6 +51,9 @@ mod space;
 mod spares;
 mod stall;
 mod storage;
+mod syncs;
+#[cfg(test)]
+mod tests;
 mod threads;
 mod writer;
 
@@ -64,7 +69,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 pub(crate) use archiving::ArchiveHold;
 pub use damage::OnlyVoter;
 pub(crate) use damage::Snapshots;
-pub use file::{LogFile, LogFiles, OsFiles, StallReason};
+pub use file::{Access, LogFile, LogFiles, OsFiles, StallReason};
 pub(crate) use owner::GroupView;
 pub(crate) use rounds::Rounds;
 pub use scan::{check_body, check_segment};
@@ -74,6 +79,7 @@ use crate::disk::{LockedFile, Reserve};
 use crate::limits::{
     LOG_CACHE_MAX_BYTES, LOG_SEGMENT_DEFAULT_BYTES, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LOG_TASK_SYNC_MAX_US,
 };
+use crate::runtime::Relief;
 use crate::types::{ShardId, is_damage};
 use group::GroupState;
 use queue::Batch;
@@ -260,6 +266,8 @@ struct Counters {
     fsyncs: AtomicU64,
     last_fsync_us: AtomicU64,
     delayed_fsyncs: AtomicU64,
+    /// The last batch's padding, for each of its entries.
+    padding_bytes: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -289,8 +297,8 @@ struct Shared {
     /// See [`SharedLog::set_files_missing`].
     files_missing: AtomicBool,
     failed: OnceLock<String>,
-    /// Held while a segment is synced; see `writer::sync_written`. Never lock `writer` while holding this.
-    syncing: Mutex<()>,
+    /// Held while a segment is synced, and shared by overlapping syncs. Never lock `writer` while holding this.
+    syncing: RwLock<()>,
     /// The next sync must include the directory, because the last segment's rename is not durable yet.
     has_unsynced_name: AtomicBool,
     /// Keeps the sync thread and a closing log from releasing segments at the same time. Lock it before `writer`.
@@ -301,13 +309,15 @@ struct Shared {
     orders: Mutex<threads::Orders>,
     writer_wake: Condvar,
     syncer_wake: Condvar,
+    overlap_wake: Condvar,
     has_threads: bool,
     task_sync_max_us: u64,
     always_synced: Option<u32>,
     /// See [`SharedLog::set_tail_bytes`].
     tail_bytes: AtomicU64,
-    /// A moving average of the sync duration.
-    usual_fsync_us: AtomicU64,
+    speed: syncs::DiskSpeed,
+    /// Keeps the server responsive if the disk hangs while a task syncs. Locked only by the holder of `writer`.
+    relief: Mutex<Relief>,
     /// The lock file, which keeps other processes from opening the log.
     lock: Mutex<Option<LockedFile>>,
 }
@@ -317,11 +327,15 @@ impl Shared {
         FsyncPolicy::from_code(self.policy.load(Relaxed))
     }
 
-    /// Returns whether the appending task may write by itself. Under `always`, it may only while a sync costs less than
-    /// handing the work to the writer thread.
-    fn task_may_sync(&self) -> bool {
-        self.policy() != FsyncPolicy::Always
-            || (self.has_threads && self.usual_fsync_us.load(Relaxed) <= self.task_sync_max_us)
+    /// Returns whether `caller` may write a batch. A task syncs only under `always`, and only on a quick disk.
+    fn allows(&self, caller: Caller, must_sync: bool) -> bool {
+        match (caller, self.policy()) {
+            (Caller::Thread, _) => true,
+            // Padding must not use up the reserve.
+            (Caller::Overlapper, policy) => policy == FsyncPolicy::Always && !self.reserve.is_low(),
+            (Caller::Task, FsyncPolicy::Always) => self.has_threads && self.speed.usual_us() <= self.task_sync_max_us,
+            (Caller::Task, _) => !must_sync,
+        }
     }
 
     fn failure(&self) -> Option<io::Error> {
@@ -336,31 +350,36 @@ impl Shared {
 
     /// Locks the writer and calls `run`.
     ///
-    /// A task that finds the writer locked relies on the holder to write its records, so the queue is checked
-    /// afterwards. The unlock is fair; otherwise the writer thread could relock before a waiter wakes.
+    /// The unlock is fair; otherwise the writer thread could relock before a waiter wakes.
     fn with_writer<T>(&self, run: impl FnOnce(&mut Writer) -> T) -> T {
         let mut writer = self.writer.lock();
         let result = run(writer.as_mut().expect("an open log has a writer"));
         MutexGuard::unlock_fair(writer);
+        self.hand_over_queue();
+        result
+    }
+
+    /// Must follow each use of the writer, because a task that finds it locked relies on the holder.
+    fn hand_over_queue(&self) {
         fence(SeqCst);
         if !self.queue.lock().is_empty() {
-            self.order(|orders| orders.work = true);
+            self.hand_over();
         }
-        result
     }
 
     /// Ensures that the queued records get written: by this task if that is quick, otherwise by the current holder of
     /// the writer or by the writer thread.
     fn kick(&self) {
         for _ in 0..COMBINE_ROUNDS_MAX {
-            if !self.task_may_sync() {
-                break;
+            if !self.allows(Caller::Task, false) {
+                return self.hand_over();
             }
             // Pairs with the fence below: either this task sees the lock free, or the holder sees our records.
             fence(SeqCst);
             let Some(mut writer) = self.writer.try_lock() else { return };
-            let progress =
-                writer.as_mut().expect("an open log has a writer").flush(self, Caller::Task, COMBINE_TAKES_MAX);
+            let mut flush =
+                || writer.as_mut().expect("an open log has a writer").flush(self, Caller::Task, COMBINE_TAKES_MAX);
+            let progress = if self.policy() == FsyncPolicy::Always { self.relief.lock().block(flush) } else { flush() };
             MutexGuard::unlock_fair(writer);
             fence(SeqCst);
             match progress {
@@ -445,6 +464,16 @@ impl SharedLog {
             matches!(segment::path(&self.shared.dir, number).try_exists(), Ok(false))
                 && self.shared.segments.read().contains_key(&number)
         })
+    }
+
+    /// Returns how many entries of a group are worth having in flight, because their syncs overlap.
+    pub(crate) fn syncs_in_flight_max(&self) -> usize {
+        if self.policy() == FsyncPolicy::Always { self.shared.speed.depth() } else { 1 }
+    }
+
+    /// Returns about how much disk space an entry takes at the moment, beyond its size.
+    pub(crate) fn padding_bytes(&self) -> u64 {
+        self.shared.stats.padding_bytes.load(Relaxed)
     }
 
     pub fn failure(&self) -> Option<String> {

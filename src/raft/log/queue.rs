@@ -36,6 +36,10 @@ impl Waiter {
             Waiter::Synced(sender) => drop(sender.send(result)),
         }
     }
+
+    pub(super) fn fail(self, error: &io::Error) {
+        self.complete(Err(io::Error::new(error.kind(), error.to_string())));
+    }
 }
 
 /// Records that are written together.

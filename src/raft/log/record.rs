@@ -26,9 +26,11 @@
 //!                               0: the group's log is complete again
 //! kind 12 early             u8: 1: from here on, entries are acknowledged before they are synced
 //!                               0: all entries that were acknowledged early are on disk
+//! kind 13 padding           zeros, up to the end of a page
 //! ```
 //!
-//! Kinds 10 to 12 occur only in segments of version 3 and later. A log id is `term u64 | node u64 | index u64`.
+//! Kinds 10 to 12 occur only in segments of version 3 and later, and kind 13 only from feature level 9. A log id is
+//! `term u64 | node u64 | index u64`.
 //!
 //! Both checksums are seeded with the log's random ID and the segment number. So client data, another node's file, or
 //! stale data in a reused file passes as a record only by chance. (Two segment numbers that differ only in their low 32
@@ -42,6 +44,7 @@ use bytes::Bytes;
 
 use super::super::codec;
 use super::super::types::{Entry, EntryPayload, LogId, Payload, Vote};
+use super::file::PAGE_BYTES;
 use super::segment::Header;
 use crate::codec::{DecodeError, Reader};
 
@@ -69,6 +72,7 @@ const KIND_SYNCED: u8 = 9;
 const KIND_RESET: u8 = 10;
 const KIND_UNTRUSTED: u8 = 11;
 const KIND_EARLY: u8 = 12;
+const KIND_PADDING: u8 = 13;
 
 pub(super) type BootId = [u8; 16];
 
@@ -90,6 +94,7 @@ pub(super) enum Body<'a> {
     Reset,
     Untrusted(bool),
     Early(bool),
+    Padding,
 }
 
 /// The content of an entry's record, borrowed from the read buffer.
@@ -191,6 +196,13 @@ pub(super) fn put_untrusted(out: &mut Vec<u8>, group: u32, untrusted: bool) {
 
 pub(super) fn put_early(out: &mut Vec<u8>, early: bool) {
     frame(out, NODE_GROUP, KIND_EARLY, |out| out.push(u8::from(early)));
+}
+
+/// Appends a record that reaches from the file offset `at` to the end of a page.
+pub(super) fn put_padding(out: &mut Vec<u8>, at: u64) {
+    let zeros_at = at + (HEAD_BYTES + BODY_MIN_BYTES) as u64;
+    let zeros = (zeros_at.next_multiple_of(PAGE_BYTES) - zeros_at) as usize;
+    frame(out, NODE_GROUP, KIND_PADDING, |out| out.resize(out.len() + zeros, 0));
 }
 
 /// Why there is no valid record at an offset.
@@ -329,6 +341,10 @@ pub(super) fn decode_body(body: &[u8]) -> Result<(u32, Body<'_>), DecodeError> {
         KIND_RESET => Body::Reset,
         KIND_UNTRUSTED => Body::Untrusted(reader.flag()?),
         KIND_EARLY => Body::Early(reader.flag()?),
+        KIND_PADDING => {
+            reader.take_rest();
+            Body::Padding
+        }
         _ => return Err(reader.error("unknown record type")),
     };
     reader.end()?;
@@ -362,6 +378,7 @@ mod tests {
         put_reset(&mut out, 4);
         put_untrusted(&mut out, 4, true);
         put_early(&mut out, false);
+        put_padding(&mut out, PAGE_BYTES - 20);
         let expected = [
             (3, Body::Entry(id(5), EntryBody::Normal(b"hello"))),
             (3, Body::Entry(id(6), EntryBody::Blank)),
@@ -375,6 +392,7 @@ mod tests {
             (4, Body::Reset),
             (4, Body::Untrusted(true)),
             (NODE_GROUP, Body::Early(false)),
+            (NODE_GROUP, Body::Padding),
         ];
         framer.seal(&mut out);
         assert_eq!(votes_in((HEAD_BYTES + BODY_MIN_BYTES + 17) as u64), 1);

@@ -21,7 +21,7 @@ use super::scan::{Scan, UNKNOWN_BOOT};
 use super::segment::{self, HEADER_BYTES, Header};
 use super::space::RESERVE_FILE;
 use super::spares::Spares;
-use super::writer::{self, Caller, Closed, FSYNC_SLOW_US, LastEntries, Writer};
+use super::writer::{self, Caller, Closed, LastEntries, Writer};
 use super::{
     Counters, FsyncPolicy, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LogError, LogOptions, Segment, Shared,
 };
@@ -79,7 +79,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         stall: AtomicU8::new(0),
         files_missing: false.into(),
         failed: OnceLock::new(),
-        syncing: Mutex::new(()),
+        syncing: RwLock::new(()),
         has_unsynced_name: false.into(),
         collecting: Mutex::new(()),
         reserve: Reserve::open(&dir.join(RESERVE_FILE), options.reserve_bytes),
@@ -87,12 +87,14 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         orders: Mutex::default(),
         writer_wake: Condvar::new(),
         syncer_wake: Condvar::new(),
+        overlap_wake: Condvar::new(),
         has_threads: options.has_threads,
         task_sync_max_us: options.task_sync_max_us,
         always_synced: options.always_synced.map(|shard| shard.0),
         tail_bytes: AtomicU64::new(LOG_TAIL_KEPT_BYTES),
         disk_timer: Default::default(),
-        usual_fsync_us: AtomicU64::new(FSYNC_SLOW_US),
+        speed: Default::default(),
+        relief: Mutex::default(),
         lock: Mutex::new(Some(lock)),
     };
     if may_lack {
@@ -347,6 +349,8 @@ fn open_end(
         marked: unmarked,
         has_warned: false,
         batch: Batch::default(),
+        direct: Default::default(),
+        overlap: Default::default(),
     })
 }
 

@@ -188,6 +188,7 @@ impl Scan {
                 Body::Opened(boot) => self.boot = *boot,
                 Body::Synced(upto) => self.synced = self.synced.max(*upto),
                 Body::Early(is_early) => self.is_early = Some(*is_early),
+                Body::Padding => {}
                 _ => return Err("a group record has no group ID".to_owned()),
             }
             return Ok(());
@@ -233,7 +234,7 @@ impl Scan {
             Body::TruncateAfter(last) => drop(inner.truncate_after(*last)),
             Body::Purge(id) if id.index == u64::MAX => return Err("a purge at an impossible index".to_owned()),
             Body::Purge(id) => inner.purge(*id),
-            Body::Opened(_) | Body::Synced(_) | Body::Early(_) => {
+            Body::Opened(_) | Body::Synced(_) | Body::Early(_) | Body::Padding => {
                 return Err("a node-level record has a group ID".to_owned());
             }
         }

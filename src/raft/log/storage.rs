@@ -12,6 +12,7 @@ use openraft::storage::{LogState, RaftLogReader, RaftLogStorage};
 
 use super::super::blocking::blocking;
 use super::super::types::{DIRECT_LEADER, Entry, EntryPayload, Flushed, LeaderId, LogId, TypeConfig, Vote};
+use super::file::read_full;
 use super::group::{GroupInner, GroupState, Run};
 use super::owner::Claim;
 use super::prefetch::Prefetched;
@@ -297,23 +298,6 @@ pub(super) fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Ent
         offset += length as u64;
     }
     Ok(())
-}
-
-fn read_full(file: &dyn super::LogFile, mut buffer: &mut [u8], mut offset: u64) -> io::Result<usize> {
-    let mut total = 0;
-    while !buffer.is_empty() {
-        match file.read_at(buffer, offset) {
-            Ok(0) => break,
-            Ok(read) => {
-                total += read;
-                offset += read as u64;
-                buffer = &mut buffer[read..];
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(total)
 }
 
 impl RaftLogReader<TypeConfig> for GroupLog {

@@ -1,7 +1,8 @@
-//! The log's two threads.
+//! The log's threads.
 //!
 //! The writer thread does the writes that would block a runtime task. The sync thread does the periodic sync of
-//! `everysec`, releases old segments and creates spare files. Both sleep without a timer while they are idle.
+//! `everysec`, releases old segments and creates spare files. The threads of `overlap` start when a slow disk first needs
+//! them. All sleep without a timer while they are idle.
 
 use std::io;
 use std::sync::Arc;
@@ -13,9 +14,10 @@ use parking_lot::MutexGuard;
 
 use super::file::{LogFile, StallReason};
 use super::record::{self, Position};
-use super::writer::{Caller, Progress, sync_written};
-use super::{FsyncPolicy, Shared, SharedLog, spares, storage};
-use crate::limits::LOG_UNSYNCED_MAX_BYTES;
+use super::syncs::sync_alone;
+use super::writer::{Caller, Progress};
+use super::{FsyncPolicy, Shared, SharedLog, overlap, spares, storage};
+use crate::limits::{LOG_SYNCS_IN_FLIGHT_MAX, LOG_UNSYNCED_MAX_BYTES};
 
 /// The retry interval while the log lacks disk space or file descriptors.
 const STALL_RETRY: Duration = Duration::from_millis(100);
@@ -31,6 +33,12 @@ pub(super) enum Close {
 pub(super) struct Orders {
     /// The queue has records for the writer thread.
     pub(super) work: bool,
+    /// The queue has records for an overlapping thread.
+    pub(super) overlap: bool,
+    /// The number of overlapping threads, once they are started.
+    overlappers: usize,
+    /// The number of those that are writing or syncing.
+    pub(super) overlapping: usize,
     /// Some segments may no longer be needed, for example after a purge.
     pub(super) collect: bool,
     /// The writer thread has asked the sync thread to release the unneeded segments.
@@ -56,7 +64,26 @@ impl Shared {
         self.writer_wake.notify_one();
         if closing {
             self.syncer_wake.notify_one();
+            self.overlap_wake.notify_all();
         }
+    }
+
+    /// Has a thread write the queued records.
+    pub(super) fn hand_over(&self) {
+        if self.allows(Caller::Overlapper, false) && self.speed.wants_overlap() {
+            let mut orders = self.orders.lock();
+            if orders.overlappers > 0 {
+                orders.overlap = true;
+                // Otherwise the thread whose sync ends first takes the records.
+                let has_room = orders.overlapping < self.speed.depth();
+                drop(orders);
+                if has_room {
+                    self.overlap_wake.notify_one();
+                }
+                return;
+            }
+        }
+        self.order(|orders| orders.work = true);
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -98,9 +125,23 @@ pub(super) fn start(shared: &Arc<Shared>) -> io::Result<Vec<JoinHandle<()>>> {
 }
 
 fn run_writer(shared: &Shared) {
+    thread::scope(|scope| {
+        let start = |_: &usize| {
+            let builder = thread::Builder::new().name("log-overlap".to_owned());
+            builder.spawn_scoped(scope, || overlap::run(shared)).is_ok()
+        };
+        serve_orders(shared, || (0..LOG_SYNCS_IN_FLIGHT_MAX).take_while(start).count());
+    });
+}
+
+/// `start_overlappers` returns the number of threads that it could start.
+fn serve_orders(shared: &Shared, start_overlappers: impl Fn() -> usize) {
     let mut stalled = false;
     loop {
         let mut orders = shared.orders.lock();
+        if orders.overlappers == 0 && shared.speed.wants_overlap() {
+            orders.overlappers = start_overlappers();
+        }
         let retry_at = Instant::now() + STALL_RETRY;
         while orders.close.is_none() {
             // On a full disk, retry only on the timer, so that new appends do not make this thread spin.
@@ -204,12 +245,11 @@ fn finish(shared: &Shared) {
     }
     shared.with_writer(|writer| {
         writer.spares.clear(shared);
-        if let Err(error) = writer.trim().and_then(|()| sync_written(shared, &*writer.file)) {
+        if let Err(error) = writer.trim().and_then(|()| sync_alone(shared, &*writer.file)) {
             shared.fail(&format!("syncing the raft log failed: {error}"));
             return;
         }
-        writer.synced = writer.position();
-        shared.note_synced(writer.synced);
+        writer.note_synced(shared, writer.position());
         writer.is_closing = true;
         record::put_synced(&mut shared.queue.lock().bytes, writer.synced);
         writer.marked = writer.synced;
@@ -265,11 +305,8 @@ fn sync_in_background(shared: &Shared) {
 }
 
 fn sync_upto(shared: &Shared, file: &dyn LogFile, upto: Position) -> io::Result<()> {
-    sync_written(shared, file)?;
-    shared.with_writer(|writer| {
-        writer.synced = writer.synced.max(upto);
-        shared.note_synced(writer.synced);
-    });
+    sync_alone(shared, file)?;
+    shared.with_writer(|writer| writer.note_synced(shared, upto));
     Ok(())
 }
 

@@ -2,11 +2,12 @@
 //!
 //! With `appendfsync everysec` or `no`, the caller of `append` takes the writer if it is free, which avoids a thread
 //! switch ("combining"). If the writer is taken, its holder writes the records. With `always`, the caller takes the
-//! writer only while a sync is faster than the two thread switches that this saves. The writer thread handles
-//! everything that may block for long: slow syncs, votes, new segments and a full disk.
+//! writer only on a quick disk, and the syncs of a slow one `overlap`. The writer thread handles everything else: votes,
+//! new segments and a full disk.
 //!
-//! Each batch gets one write and at most one sync. Only when it is as durable as required are the groups' indexes
-//! updated and the waiters notified.
+//! Each batch gets one write and at most one sync. Its waiters are notified only when it is as durable as required. A
+//! batch that is synced at once is written past the page cache (`direct`), unless the disk is slow: a direct write
+//! waits for the disk, and so could not overlap.
 //!
 //! In a preallocated file (see `spares`), a write is padded with zeros to the end of the page. The first write to a
 //! page then covers all of it, so the kernel need not read it first.
@@ -24,23 +25,21 @@ use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use super::direct::DirectWriter;
 use super::file::{LogFile, PAGE_BYTES, StallReason, write_all, write_slices};
 use super::group::GroupInner;
+use super::overlap::Overlap;
 use super::queue::{Batch, Waiter};
 use super::record::{self, Framer, Position};
 use super::segment::{self, HEADER_BYTES, Header};
 use super::spares::{Spare, Spares};
+use super::syncs::{Sample, counted_sync, sync_alone};
 use super::{FsyncPolicy, Segment, Shared, damage};
 use crate::disk::Purpose;
+use crate::level::Level;
 use crate::limits::LOG_GROW_MAX_BYTES;
-
-const DELAYED_SYNC: Duration = Duration::from_secs(1);
-/// The newest sync has a weight of 1/`FSYNC_SMOOTHING` in the moving average of sync durations.
-const FSYNC_SMOOTHING: u64 = 8;
-/// Sync durations are capped at this value in the average, so that a few dozen fast syncs outweigh one slow sync.
-pub(super) const FSYNC_SLOW_US: u64 = 10_000;
 
 /// A segment that is no longer written to.
 pub(super) struct Closed {
@@ -119,12 +118,16 @@ pub(super) struct Writer {
     pub(super) lost: Vec<u64>,
     /// The batch that is being written, or is waiting for disk space.
     pub(super) batch: Batch,
+    pub(super) direct: DirectWriter,
+    pub(super) overlap: Overlap,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
     /// A runtime task, which must not block for long.
     Task,
+    /// A thread that syncs after it has released the writer; see `overlap`.
+    Overlapper,
     Thread,
 }
 
@@ -150,7 +153,7 @@ impl Writer {
     /// holding a shard's store lock.
     pub(super) fn flush(&mut self, shared: &Shared, caller: Caller, mut takes: usize) -> Progress {
         loop {
-            if caller == Caller::Task && !self.task_may_write(shared) {
+            if caller != Caller::Thread && !(self.is_routine(shared) && shared.allows(caller, self.batch.must_sync)) {
                 return Progress::NeedsThread;
             }
             if self.batch.is_empty() {
@@ -158,7 +161,7 @@ impl Writer {
                 if queue.is_empty() || takes == 0 {
                     return Progress::Idle;
                 }
-                if caller == Caller::Task && queue.must_sync {
+                if !shared.allows(caller, queue.must_sync) {
                     return Progress::NeedsThread;
                 }
                 takes -= 1;
@@ -180,10 +183,10 @@ impl Writer {
                 shared.stall.store(StallReason::FilesMissing as u8, Release);
                 return Progress::Stalled;
             }
-            match shared.disk_timer.time_write(self.batch.len() as u64, || self.write_batch(shared)) {
-                Ok(()) => {
+            match shared.disk_timer.time_write(self.batch.len() as u64, || self.write_batch(shared, caller)) {
+                Ok(is_sync_due) => {
                     shared.stall.store(0, Release);
-                    self.complete_batch(shared);
+                    self.complete_batch(shared, is_sync_due);
                 }
                 Err(error) => match StallReason::of(&error) {
                     Some(reason) if reason.is_out_of_space() && !self.spares.is_empty() => self.spares.clear(shared),
@@ -212,12 +215,9 @@ impl Writer {
         shared.reserve.draw(self.batch.len() as u64, purpose)
     }
 
-    fn task_may_write(&self, shared: &Shared) -> bool {
-        shared.task_may_sync()
-            && !self.batch.must_sync
-            && self.is_early == self.wants_early(shared)
-            && shared.stall.load(Acquire) == 0
-            && !self.is_segment_over(shared)
+    /// Returns whether the next batch needs no more than a write and a sync.
+    fn is_routine(&self, shared: &Shared) -> bool {
+        self.is_early == self.wants_early(shared) && shared.stall.load(Acquire) == 0 && !self.is_segment_over(shared)
     }
 
     /// Returns whether entries should be acknowledged before they are synced.
@@ -254,13 +254,36 @@ impl Writer {
     }
 
     fn fail_batch(&mut self, error: &io::Error) {
-        for waiter in self.batch.waiters.drain(..) {
-            waiter.complete(Err(io::Error::new(error.kind(), error.to_string())));
-        }
+        self.overlap.fail(error);
+        self.batch.waiters.drain(..).for_each(|waiter| waiter.fail(error));
         self.batch.clear();
     }
 
-    fn write_batch(&mut self, shared: &Shared) -> io::Result<()> {
+    /// Records that the log is on disk up to `upto`, and acknowledges the batches that were waiting for that.
+    pub(super) fn note_synced(&mut self, shared: &Shared, upto: Position) {
+        self.synced = self.synced.max(upto);
+        shared.note_synced(self.synced);
+        self.overlap.acknowledge(self.synced);
+    }
+
+    /// Writes the sealed batch at the current offset.
+    fn write_records(&mut self, may_be_direct: bool) -> io::Result<()> {
+        let (records, end) = (self.batch.bytes.len(), self.offset + self.batch.len() as u64);
+        let page_end = end.next_multiple_of(PAGE_BYTES);
+        if may_be_direct
+            && page_end <= self.allocated
+            && self.direct.write(&*self.file, &self.batch.slices(), self.offset)?
+        {
+            return Ok(());
+        }
+        self.batch.bytes.resize(records + page_end.min(self.allocated).saturating_sub(end) as usize, 0);
+        let written = write_slices(&*self.file, &mut self.batch.slices(), self.offset);
+        self.batch.bytes.truncate(records);
+        written
+    }
+
+    /// Writes the batch, and syncs it if required. Returns true if the sync is left to the caller.
+    fn write_batch(&mut self, shared: &Shared, caller: Caller) -> io::Result<bool> {
         if self.is_segment_over(shared) {
             self.rotate(shared)?;
         }
@@ -271,15 +294,19 @@ impl Writer {
         if changes {
             record::put_early(&mut self.batch.bytes, is_early);
         }
-        let records = self.batch.bytes.len();
+        let is_always = !is_early && !changes;
+        let is_sync_due = is_always && caller == Caller::Overlapper && self.overlap.has_descriptor();
+        let unpadded = self.batch.len() as u64;
+        if is_sync_due && Level::PADDED_LOG.is_in_force() {
+            record::put_padding(&mut self.batch.bytes, start + unpadded);
+        }
         let end = start + self.batch.len() as u64;
         self.framer.seal_around(&mut self.batch.bytes, &self.batch.payloads);
-        let padding = end.next_multiple_of(PAGE_BYTES).min(self.allocated).saturating_sub(end);
-        self.batch.bytes.resize(records + padding as usize, 0);
-        let sync = self.batch.must_sync || !is_early || changes;
-        let written = write_slices(&*self.file, &mut self.batch.slices(), start)
-            .and_then(|()| if sync { sync_written(shared, &*self.file) } else { Ok(()) });
-        self.batch.bytes.truncate(records);
+        let sync = !is_sync_due && (self.batch.must_sync || !is_early || changes);
+        let begun = (sync && is_always).then(Instant::now);
+        let written = self
+            .write_records(begun.is_some() && !shared.speed.is_slow())
+            .and_then(|()| if sync { sync_alone(shared, &*self.file) } else { Ok(()) });
         if let Err(error) = written {
             self.batch.bytes.truncate(queued);
             // If the truncation fails, the end of the log is unknown, which is fatal.
@@ -297,21 +324,23 @@ impl Writer {
         stats.current_bytes.store(end, Relaxed);
         stats.writes.fetch_add(1, Relaxed);
         stats.appends.fetch_add(self.batch.entries, Relaxed);
+        stats.padding_bytes.store((end - start - unpadded) / self.batch.entries.max(1), Relaxed);
+        if let Some(begun) = begun {
+            let is_contended = !shared.queue.lock().is_empty();
+            shared.speed.note(Sample { took: begun.elapsed(), is_overlapped: false, is_contended });
+        }
         if sync {
-            self.synced = self.position();
-            shared.note_synced(self.synced);
-            if shared.policy() == FsyncPolicy::Always && self.has_grown(shared) {
-                self.spares.order(shared, self.segment, self.offset);
-            }
+            self.note_synced(shared, self.position());
         } else if shared.policy() == FsyncPolicy::EverySec {
             shared.sync_soon(end - start);
         }
-        Ok(())
+        if shared.policy() == FsyncPolicy::Always && self.has_grown(shared) {
+            self.spares.order(shared, self.segment, self.offset);
+        }
+        Ok(is_sync_due)
     }
 
-    fn complete_batch(&mut self, shared: &Shared) {
-        let may_be_unsynced = self.is_early && !self.batch.must_sync;
-        assert!(may_be_unsynced || self.synced == self.position(), "a batch must be synced before it is acknowledged");
+    fn complete_batch(&mut self, shared: &Shared, is_sync_due: bool) {
         let start = self.offset - self.batch.len() as u64;
         for placement in self.batch.placements.drain(..) {
             let mut inner = placement.group.inner.lock();
@@ -321,6 +350,12 @@ impl Writer {
             }
         }
         debug_assert!(self.offset >= HEADER_BYTES as u64 && shared.stall.load(Relaxed) == 0);
+        if is_sync_due {
+            self.overlap.begin(self.position(), std::mem::take(&mut self.batch.waiters));
+        } else {
+            let may_be_unsynced = self.is_early && !self.batch.must_sync;
+            assert!(may_be_unsynced || self.synced == self.position(), "an acknowledged batch must be synced");
+        }
         for waiter in self.batch.waiters.drain(..) {
             debug_assert!(self.batch.must_sync || !matches!(waiter, Waiter::Synced(_)), "a vote must force a sync");
             waiter.complete(Ok(()));
@@ -340,17 +375,18 @@ impl Writer {
         if shared.policy() == FsyncPolicy::EverySec {
             // Defer the directory sync to the next log sync. Until then, nothing in the new segment counts as synced.
             shared.has_unsynced_name.store(true, Release);
-            self.synced = self.position();
+            self.note_synced(shared, self.position());
         } else {
             shared.files.sync_dir(&shared.dir)?;
-            self.synced = Position { segment, offset: length };
+            self.note_synced(shared, Position { segment, offset: length });
         }
-        shared.note_synced(self.synced);
         shared.segments.write().insert(segment, new.clone());
         let old = Closed::new(self.segment, self.offset, std::mem::take(&mut self.tops));
         self.closed.push_back(old);
         self.framer = Framer::new(&new.header);
         self.file = new.file;
+        self.direct = DirectWriter::default();
+        self.overlap.close_descriptors();
         self.is_over = false;
         self.segment = segment;
         self.offset = length;
@@ -476,11 +512,11 @@ pub(super) fn create(
         let file = file.map_or_else(|| shared.files.create(&temporary), Ok)?;
         write_all(&*file, &bytes, 0)?;
         // Nothing depends on this file yet, so running out of space here is not fatal. The retry uses a new file.
-        let sync_new = || timed_sync(shared, &*file);
+        let sync_new = || counted_sync(shared, &*file);
         std::thread::scope(|scope| {
             let beside =
                 shared.has_threads.then(|| std::thread::Builder::new().spawn_scoped(scope, sync_new).ok()).flatten();
-            old.map_or(Ok(()), |old| sync_written(shared, old))?;
+            old.map_or(Ok(()), |old| sync_alone(shared, old))?;
             beside.map_or_else(sync_new, |thread| thread.join().expect("a sync does not panic"))
         })?;
         shared.files.rename(&temporary, &segment::path(&shared.dir, segment))?;
@@ -497,38 +533,4 @@ pub(super) fn create(
             Err(error)
         }
     }
-}
-
-/// Syncs a segment. Any error is fatal for the log.
-///
-/// Linux reports a failed writeback to only one sync per file descriptor. A concurrent or later sync succeeds without
-/// the lost pages. So syncs are serialised, and each sees the outcome of the previous one.
-pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
-    let _turn = shared.syncing.lock();
-    let has_new_name = shared.has_unsynced_name.swap(false, Acquire);
-    let sync_name = |()| if has_new_name { shared.files.sync_open_dir(&shared.dir, &shared.open_dir) } else { Ok(()) };
-    if shared.failed.get().is_none()
-        && let Err(error) = shared.disk_timer.time_sync(|| timed_sync(shared, file).and_then(sync_name))
-    {
-        shared.fail(&format!("writing the raft log in {} failed: the sync failed: {error}", shared.dir.display()));
-    }
-    shared.failure().map_or(Ok(()), Err)
-}
-
-fn timed_sync(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
-    let start = Instant::now();
-    let result = file.sync();
-    let took = start.elapsed();
-    let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-    shared.stats.fsyncs.fetch_add(1, Relaxed);
-    shared.stats.last_fsync_us.store(took_us, Relaxed);
-    // This update is not atomic, but few threads sync, so lost samples are rare.
-    let usual = shared.usual_fsync_us.load(Relaxed);
-    shared
-        .usual_fsync_us
-        .store(usual - usual / FSYNC_SMOOTHING + took_us.min(FSYNC_SLOW_US) / FSYNC_SMOOTHING, Relaxed);
-    if took > DELAYED_SYNC {
-        shared.stats.delayed_fsyncs.fetch_add(1, Relaxed);
-    }
-    result
 }

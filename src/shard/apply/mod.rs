@@ -128,7 +128,7 @@ fn apply(
         shard.note_rows_of(node, index);
     }
     shard.stats.entries.fetch_add(1, Ordering::Relaxed);
-    let overhead = if shard.is_cache() { MEMORY_ENTRY_OVERHEAD_BYTES } else { 0 };
+    let overhead = if shard.is_cache() { MEMORY_ENTRY_OVERHEAD_BYTES } else { shard.log.padding_bytes() };
     shard.snapshots.add_applied_bytes(payload.len() as u64 + overhead);
     shard.serve_changed();
     drop(wakers);

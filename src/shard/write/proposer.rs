@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::pacing::{Pace, pace};
+use super::pacing::{Pace, Path, pace};
 use crate::clock;
 use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
 use crate::runtime;
@@ -17,14 +17,12 @@ use crate::shard::recovery::history::check_rows_as_leader;
 use crate::shard::time::TICK;
 use crate::types::{LogIndex, UnixMs};
 
-/// An fsync that takes at least this long is worth a short wait to share it among more clients.
-const SLOW_SYNC: Duration = Duration::from_millis(1);
 /// Maximum number of yields to other tasks before an entry is closed.
 const JOIN_ROUNDS_MAX: usize = 8;
 /// After an entry with more batches than this, the proposer yields first: more requests have probably arrived.
 const FEW_BATCHES_MAX: usize = 4;
-/// Time limit for each of the two waits for more commands: `yield_to_connections` and `gather`.
-const GATHER_MAX: Duration = Duration::from_millis(1);
+/// Time limit for those yields.
+const JOIN_MAX: Duration = Duration::from_millis(1);
 /// Polling interval while a row engine applies backpressure. Waiting in the proposer does not block readers.
 const WRITE_PAUSE: Duration = Duration::from_millis(1);
 
@@ -77,7 +75,6 @@ impl Proposer {
             if expected > few || !runtime::has_waited_in_queue() {
                 yield_to_connections(&shard).await;
             }
-            gather(&shard, expected).await;
             while self.wait_for_pace().await {
                 if shard.lifecycle.is_stopped() {
                     // Work that was being decided when the shard stopped has returned to the queue.
@@ -176,7 +173,12 @@ impl Proposer {
         if in_flight == 0 || shard.lifecycle.is_stopped() {
             return true;
         }
-        match pace(in_flight, shard.queue.has_full_entry(), shard.group().round_trip(), sync_time(shard)) {
+        let path = Path {
+            round_trip: shard.group().round_trip(),
+            sync: sync_time(shard),
+            syncs_max: shard.log.syncs_in_flight_max(),
+        };
+        match pace(in_flight, shard.queue.has_full_entry(), path) {
             Pace::Now => true,
             Pace::After(interval) if !shard.queue.is_empty() => {
                 tokio::time::sleep_until((self.proposed_at + interval).into()).await;
@@ -194,7 +196,7 @@ async fn yield_to_connections(shard: &Shard) {
     for _ in 0..JOIN_ROUNDS_MAX {
         let before = shard.queue.next_batches();
         tokio::task::yield_now().await;
-        if shard.queue.next_batches() == before || begun.elapsed() >= GATHER_MAX {
+        if shard.queue.next_batches() == before || begun.elapsed() >= JOIN_MAX {
             return;
         }
     }
@@ -204,21 +206,6 @@ async fn yield_to_connections(shard: &Shard) {
 fn sync_time(shard: &Shard) -> Duration {
     let waits = shard.log.policy() == FsyncPolicy::Always;
     if waits { Duration::from_micros(shard.log.stats().last_fsync_us) } else { Duration::ZERO }
-}
-
-/// Group commit: if fsyncs are slow, waits for the clients that were just answered, so that one fsync covers all of
-/// them. Otherwise the first few to return would get an fsync to themselves while all others wait, and half of the
-/// fsyncs would be nearly empty.
-async fn gather(shard: &Shard, expected: usize) {
-    if sync_time(shard) < SLOW_SYNC || shard.queue.in_flight() > 0 {
-        return;
-    }
-    let all_are_back = async {
-        while shard.queue.next_batches() < expected {
-            shard.queue.changed().await;
-        }
-    };
-    let _ = tokio::time::timeout(GATHER_MAX, all_are_back).await;
 }
 
 /// Returns a seed that differs between entries. It need not be unpredictable.
