@@ -61,7 +61,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, fence};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
@@ -313,6 +313,8 @@ struct Shared {
     has_threads: bool,
     task_sync_max_us: u64,
     always_synced: Option<u32>,
+    /// The group that has appended last.
+    last_appender: AtomicU32,
     /// See [`SharedLog::set_tail_bytes`].
     tail_bytes: AtomicU64,
     speed: syncs::DiskSpeed,
@@ -377,13 +379,14 @@ impl Shared {
             // Pairs with the fence below: either this task sees the lock free, or the holder sees our records.
             fence(SeqCst);
             let Some(mut writer) = self.writer.try_lock() else { return };
-            let mut flush =
-                || writer.as_mut().expect("an open log has a writer").flush(self, Caller::Task, COMBINE_TAKES_MAX);
-            let progress = if self.policy() == FsyncPolicy::Always { self.relief.lock().block(flush) } else { flush() };
+            let mut flush = |takes| writer.as_mut().expect("an open log has a writer").flush(self, Caller::Task, takes);
+            let syncs = self.policy() == FsyncPolicy::Always;
+            let progress = if syncs { self.relief.lock().block(|| flush(1)) } else { flush(COMBINE_TAKES_MAX) };
             MutexGuard::unlock_fair(writer);
             fence(SeqCst);
             match progress {
                 Progress::Idle if self.queue.lock().is_empty() => return,
+                Progress::Idle if syncs => break,
                 Progress::Idle => {}
                 Progress::NeedsThread | Progress::Stalled => break,
             }

@@ -60,6 +60,7 @@ impl Overlap {
     /// Adds a batch that is written up to `end`. Requires [`Self::has_descriptor`].
     pub(super) fn begin(&mut self, end: Position, waiters: Vec<Waiter>) {
         let file = self.idle.as_mut().and_then(Vec::pop).expect("the writer has checked for a descriptor");
+        assert!(self.due.is_none(), "each batch needs its own sync");
         self.due = Some(DueSync { file, end, is_overlapped: !self.in_flight.is_empty() });
         self.in_flight.push_back(Written { end, waiters, is_synced: false });
     }
@@ -82,7 +83,8 @@ impl Writer {
             // Without descriptors, the writer thread syncs this segment's batches one by one.
             self.overlap.idle = Some(opened.collect::<io::Result<_>>().unwrap_or_default());
         }
-        if !self.overlap.has_descriptor() || shared.has_unsynced_name.load(Acquire) {
+        // A batch that a full disk has left behind would be a second one, and this thread runs only one sync.
+        if !self.overlap.has_descriptor() || !self.batch.is_empty() || shared.has_unsynced_name.load(Acquire) {
             return Progress::NeedsThread;
         }
         self.flush(shared, Caller::Overlapper, 1)

@@ -91,6 +91,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         has_threads: options.has_threads,
         task_sync_max_us: options.task_sync_max_us,
         always_synced: options.always_synced.map(|shard| shard.0),
+        last_appender: 0.into(),
         tail_bytes: AtomicU64::new(LOG_TAIL_KEPT_BYTES),
         disk_timer: Default::default(),
         speed: Default::default(),

@@ -429,7 +429,13 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
                 inner.last().map_or(0, |id| id.index),
             ));
         }
-        shared.kick();
+        // If groups take turns, a thread can cover several with one sync, but each task would run its own.
+        if shared.policy() == FsyncPolicy::Always && shared.last_appender.swap(self.group.id, Relaxed) != self.group.id
+        {
+            shared.hand_over();
+        } else {
+            shared.kick();
+        }
         Ok(())
     }
 

@@ -324,7 +324,9 @@ impl Writer {
         stats.current_bytes.store(end, Relaxed);
         stats.writes.fetch_add(1, Relaxed);
         stats.appends.fetch_add(self.batch.entries, Relaxed);
-        stats.padding_bytes.store((end - start - unpadded) / self.batch.entries.max(1), Relaxed);
+        if let Some(per_entry) = (end - start - unpadded).checked_div(self.batch.entries) {
+            stats.padding_bytes.store(per_entry, Relaxed);
+        }
         if let Some(begun) = begun {
             let is_contended = !shared.queue.lock().is_empty();
             shared.speed.note(Sample { took: begun.elapsed(), is_overlapped: false, is_contended });
