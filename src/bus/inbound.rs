@@ -288,7 +288,8 @@ async fn serve(
 async fn write(inbound: Arc<Inbound>, mut writer: WriteHalf<BusStream>) {
     let watched = inbound.watched.upgrade();
     let note_writing = |is_writing| watched.iter().for_each(|it| it.is_writing.store(is_writing, Relaxed));
-    while let Some(frames) = inbound.outbox.take().await {
+    // On the workers, responses come from the reader or the run queue, and both add all that they have in one poll.
+    while let Some(frames) = inbound.outbox.take(|| inbound.class == Class::Forward).await {
         inbound.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);
         note_writing(true);
         let Ok(count) = write_frames(&mut writer, &frames, || {}).await else { return };

@@ -282,8 +282,9 @@ impl Link {
             state.connected = Some((Instant::now(), peer));
             state.note_sign_of_life();
         }
+        let has_one_caller = || self.class == Class::Forward && self.state.lock().pending.len() == 1;
         let writing = async {
-            while let Some(frames) = self.outbox.take().await {
+            while let Some(frames) = self.outbox.take(has_one_caller).await {
                 self.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);
                 let begun = Instant::now();
                 self.state.lock().writing = Some(begun);

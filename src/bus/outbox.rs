@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -88,7 +89,10 @@ impl Outbox {
     }
 
     /// Waits until frames are due, and takes all queued frames. Returns `None` if the outbox is closed.
-    pub(super) async fn take(&self) -> Option<VecDeque<OutFrame>> {
+    ///
+    /// Normally the tasks that are ready run first, to add their frames. On the workers that wakes an idle thread, so a
+    /// single frame is taken at once if `expects_no_more` returns true.
+    pub(super) async fn take(&self, expects_no_more: impl Fn() -> bool) -> Option<VecDeque<OutFrame>> {
         let mut gathered_at = None;
         loop {
             let is_empty = {
@@ -105,9 +109,11 @@ impl Outbox {
             if is_empty {
                 gathered_at = None;
                 self.work.notified().await;
-                // Let the other ready tasks queue their frames first. tokio runs the most recently woken task next, so
-                // each frame would otherwise get its own system call.
-                crate::runtime::yield_to_ready().await;
+                let is_single = self.inner.lock().frames.len() == 1;
+                if !(is_single && expects_no_more()) {
+                    // tokio runs the most recently woken task next, so each frame would get its own system call.
+                    crate::runtime::yield_to_ready().await;
+                }
             } else {
                 let at = *gathered_at.get_or_insert_with(|| Instant::now() + Duration::from_micros(BUS_GATHER_US));
                 // Check the queue again after either a timeout or a notification.
@@ -145,24 +151,21 @@ pub(super) async fn write_frames(
     frames: &VecDeque<OutFrame>,
     go_on: impl Fn(),
 ) -> io::Result<u64> {
-    let pieces: Vec<&[u8]> = frames
-        .iter()
-        .flat_map(|frame| std::iter::once(&frame.head[..]).chain(frame.body.0.iter().map(|piece| &piece[..])))
-        .collect();
-    let mut total = 0;
-    for some in pieces.chunks(SLICES_MAX) {
-        let mut slices: Vec<IoSlice<'_>> = some.iter().map(|piece| IoSlice::new(piece)).collect();
-        let mut left = &mut slices[..];
-        while !left.is_empty() {
-            let written = stream.write_vectored(left).await?;
-            if written == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            total += written as u64;
-            IoSlice::advance_slices(&mut left, written);
-            if !left.is_empty() {
-                go_on();
-            }
+    let mut slices = SmallVec::<[IoSlice<'_>; 8]>::new();
+    for frame in frames {
+        slices.push(IoSlice::new(&frame.head));
+        slices.extend(frame.body.0.iter().map(|piece| IoSlice::new(piece)));
+    }
+    let (mut left, mut total) = (&mut slices[..], 0);
+    while !left.is_empty() {
+        let written = stream.write_vectored(&left[..left.len().min(SLICES_MAX)]).await?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        total += written as u64;
+        IoSlice::advance_slices(&mut left, written);
+        if !left.is_empty() {
+            go_on();
         }
     }
     stream.flush().await?;
@@ -186,13 +189,13 @@ mod tests {
         let begun = tokio::time::Instant::now();
         outbox.push(frame(b"a"), Urgency::Gather);
         outbox.push(frame(b"b"), Urgency::Gather);
-        assert_eq!(outbox.take().await.expect("open").len(), 2);
+        assert_eq!(outbox.take(|| false).await.expect("open").len(), 2);
         let waited = begun.elapsed();
         let gather = Duration::from_micros(BUS_GATHER_US);
         assert!(waited >= gather, "waited {waited:?}");
         outbox.push(frame(b"c"), Urgency::Gather);
         outbox.push(frame(b"d"), Urgency::Now);
-        let mut taking = std::pin::pin!(outbox.take());
+        let mut taking = std::pin::pin!(outbox.take(|| false));
         let taken = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         assert!(matches!(taken, Poll::Ready(Some(frames)) if frames.len() == 2), "at once");
     }
@@ -204,9 +207,22 @@ mod tests {
             for outbox in std::iter::repeat_n(outbox.clone(), 10) {
                 tokio::spawn(async move { outbox.push(frame(b"a"), Urgency::Now) });
             }
-            outbox.take().await.expect("open").len()
+            outbox.take(|| false).await.expect("open").len()
         });
         assert_eq!(writer.await.expect("no panic"), 10);
+    }
+
+    #[tokio::test]
+    async fn a_single_frame_does_not_wait_for_other_tasks_unless_more_are_expected() {
+        for (frames, expects_no_more, is_taken_at_once) in [(1, true, true), (2, true, false), (1, false, false)] {
+            let (outbox, mut context) = (Outbox::default(), Context::from_waker(Waker::noop()));
+            let mut taking = std::pin::pin!(outbox.take(|| expects_no_more));
+            assert!(taking.as_mut().poll(&mut context).is_pending());
+            for _ in 0..frames {
+                outbox.push(frame(b"a"), Urgency::Now);
+            }
+            assert_eq!(taking.poll(&mut context).is_ready(), is_taken_at_once);
+        }
     }
 
     #[tokio::test]
@@ -217,10 +233,10 @@ mod tests {
         let large = bytes::Bytes::from(vec![0; BUS_QUEUE_MAX_BYTES]);
         outbox.push(OutFrame::new(&Header::plain(Kind::OneWay), large.into()), Urgency::Now);
         assert!(outbox.poll_room(&mut context).is_pending());
-        assert_eq!(outbox.take().await.expect("open").len(), 1);
+        assert_eq!(outbox.take(|| false).await.expect("open").len(), 1);
         assert!(outbox.poll_room(&mut context).is_ready());
         outbox.close();
-        assert!(outbox.take().await.is_none());
+        assert!(outbox.take(|| false).await.is_none());
         assert!(!outbox.push(frame(b"late"), Urgency::Now));
     }
 }

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
-use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::group::Group;
@@ -49,14 +49,15 @@ use super::peers::Member;
 use super::quorum::{Confirmation, Voters};
 use super::screen::Screen;
 use super::wire;
-use crate::bus::{Answer, Class, Incoming, services};
+use crate::bus::{Answer, Body, Class, Incoming, PendingCall, Urgency, services};
 use crate::level::Level;
 use crate::ordered::ColdSort;
-use crate::runtime::join_all;
 use crate::types::{LogIndex, NodeId};
 
-/// A follower is late after this time plus two round trips.
+/// A follower is late after this time, two round trips and `GRACE`.
 const TIMEOUT_MIN: Duration = Duration::from_millis(5);
+/// Starts when the timeout is noticed. If this thread was held up, the response may be unread, or the request unsent.
+const GRACE: Duration = Duration::from_millis(1);
 /// For how many timeouts a follower that has not confirmed is passed over. Bounds the share of time that it can waste.
 const PAUSE_TIMEOUTS: u32 = 50;
 
@@ -97,19 +98,36 @@ impl Member {
         let mut candidates: Vec<_> = candidates.map(|node| (self.gate.acknowledged.rank(node), node)).collect();
         candidates.cold_sort();
         let followers = voters.complete_quorum(self.node.0, candidates.into_iter().map(|(_, node)| node))?;
-        let answers = join_all(followers.into_iter().map(|node| self.ask_follower(NodeId(node), term))).await;
-        answers.into_iter().all(|has_confirmed| has_confirmed).then_some(index)
+        // The workers serve both the reads and this class, so no other thread wakes on either node.
+        let ask = |node: NodeId| {
+            self.bus.start_call(
+                &node.into(),
+                Class::Forward,
+                services::CONFIRM,
+                self.id.0,
+                Body::default(),
+                Urgency::Now,
+            )
+        };
+        let calls: SmallVec<[_; 2]> = followers.into_iter().map(|node| (node, ask(NodeId(node)))).collect();
+        let timeout = TIMEOUT_MIN + 2 * self.gate.acknowledged.round_trip();
+        for (node, call) in calls {
+            if self.confirmed_term(call.ok(), now + timeout).await != Some(term) {
+                self.reads.paused_until.lock().insert(node, Instant::now() + PAUSE_TIMEOUTS * timeout);
+                return None;
+            }
+        }
+        Some(index)
     }
 
-    async fn ask_follower(&self, node: NodeId, term: u64) -> bool {
-        let (target, timeout) = (node.into(), TIMEOUT_MIN + 2 * self.gate.acknowledged.round_trip());
-        // The workers serve both the reads and this class, so no other thread wakes on either node.
-        let answer = self.bus.call(&target, Class::Forward, services::CONFIRM, self.id.0, Bytes::new(), timeout).await;
-        let has_confirmed = answer.is_ok_and(|answer| wire::read_confirmation(&answer) == Ok(term));
-        if !has_confirmed {
-            self.reads.paused_until.lock().insert(node.0, Instant::now() + PAUSE_TIMEOUTS * timeout);
-        }
-        has_confirmed
+    /// Waits for a follower's response, and returns the term that it confirms.
+    async fn confirmed_term(&self, call: Option<PendingCall>, deadline: Instant) -> Option<u64> {
+        let (mut call, timer) = (call?, &self.reads.timer);
+        let answer = match timer.timeout_at(deadline, &mut call).await {
+            Some(answer) => answer,
+            None => timer.timeout_at(Instant::now() + GRACE, &mut call).await?,
+        };
+        wire::read_confirmation(&answer.ok()?).ok()
     }
 
     /// Returns this replica's confirmation of `leader`, if it can give one now.

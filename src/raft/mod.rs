@@ -81,6 +81,7 @@ pub mod rebuild;
 mod receive;
 pub(crate) mod restored;
 mod role;
+mod round_timer;
 mod screen;
 mod send;
 pub(crate) mod snapshot;

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use super::peers::Member;
 use super::quorum::Confirmation;
+use super::round_timer::RoundTimer;
 use super::{Group, wire};
 use crate::bus::{BusError, Class, Target, services};
 use crate::ordered::VecMap;
@@ -100,7 +101,10 @@ impl Rounds {
             // Run the rounds on a separate task, because the first caller may be cancelled.
             spawn_on(runtime, async move {
                 // A new task runs next. Let the reads that arrived together with the first one join its round.
-                yield_to_ready().await;
+                // Connections run in one task, so a single read has no others, and a yield would only wake a thread.
+                if rounds(&member).0.lock().next.len() > 1 {
+                    yield_to_ready().await;
+                }
                 loop {
                     let asking = {
                         let mut waiting = rounds(&member).0.lock();
@@ -128,6 +132,7 @@ pub(super) struct ReadIndex {
     remote: Rounds,
     /// The followers that have failed to confirm this leader, and when each may be asked again.
     pub(super) paused_until: Mutex<VecMap<u64, Instant>>,
+    pub(super) timer: RoundTimer,
     /// A bug injected by tests: a leader confirms itself.
     skips_confirmation: AtomicBool,
     /// The number of quorum checks in flight. While it is non-zero, heartbeats are sent without batching.

@@ -122,3 +122,22 @@ async fn reads_go_on_whichever_follower_is_silent() {
         cluster.hold(leader, silent, false, false);
     }
 }
+
+#[tokio::test]
+async fn a_follower_is_not_blamed_while_the_leaders_thread_is_held_up() {
+    if ran_in_own_process() {
+        return;
+    }
+    Level::VOTE_CONFIRMATIONS.enforce();
+    let cluster = Cluster::three().await;
+    let member = cluster.group(cluster.leader().await).member().expect("it has a bus");
+    let hold_up = || async { std::thread::sleep(Duration::from_millis(50)) };
+    // Any attempt may fail on a busy machine, but without a grace period all do.
+    let confirmed = async {
+        while tokio::join!(biased; member.ask_followers(), hold_up()).0.is_none() {
+            member.reads.paused_until.lock().clear();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(LONG, confirmed).await.expect("the response counts");
+}
