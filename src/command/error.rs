@@ -15,12 +15,20 @@ pub enum CommandError {
     /// A message built at run time, including its code.
     #[error("{0}")]
     Text(String),
+    /// Boxed, which halves the size of every command's result and outcome.
     #[error("{0}")]
-    Storage(#[from] StorageError),
+    Storage(Box<StorageError>),
     /// The request contains a script, and must be undone and handed back to the client's node, for example because the
     /// script accessed a key outside its declared slots.
     #[error("TRYAGAIN the script needs keys that it has not declared; the command was not executed")]
     Left,
+}
+
+impl From<StorageError> for CommandError {
+    #[cold]
+    fn from(error: StorageError) -> Self {
+        Self::Storage(Box::new(error))
+    }
 }
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";

@@ -50,7 +50,7 @@ pub(super) fn invalid_operand(error: &ParseError) -> CommandError {
 /// Replaces a WRONGTYPE error with the message that JSON commands use.
 pub(super) fn key_error(error: impl Into<CommandError>) -> CommandError {
     match error.into() {
-        CommandError::Storage(StorageError::WrongType) => WRONG_KEY_TYPE,
+        CommandError::Storage(error) if matches!(*error, StorageError::WrongType) => WRONG_KEY_TYPE,
         other => other,
     }
 }

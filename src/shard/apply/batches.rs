@@ -200,21 +200,20 @@ impl<'p> Execution<'_, 'p> {
         replies: &mut ReplyBuffer,
     ) -> StorageResult<CommandOutcome> {
         let watched_from = self.shard.counters.traffic.is_watched().then(|| replies.len());
-        let (spec, result, args): (_, _, &[&[u8]]) = match op {
+        let (spec, outcome, args): (_, _, &[&[u8]]) = match op {
             Op::Write { spec } => {
                 let db = self.next_command(args)?;
                 let _ignored = (!batch.touch).then(IgnoredAccesses::begin);
-                (spec, self.write(spec, db, args, &mut replies.reply(batch.protocol)), args)
+                (spec, self.write(spec, db, args, &mut replies.reply(batch.protocol))?, args)
             }
             Op::Read { spec, db } => {
                 local.next(self.store, local_args)?;
                 let reply = &mut replies.reply(batch.protocol);
-                (spec, self.read(spec, db, local_args, batch.touch, reply), local_args)
+                (spec, self.read(spec, db, local_args, batch.touch, reply)?, local_args)
             }
             Op::Transaction { .. } => return Ok(CommandOutcome::Done),
         };
         let nanos = self.end_command();
-        let outcome = result?;
         // A blocking command that found nothing keeps waiting, so it is not counted yet.
         let waits = matches!(outcome, CommandOutcome::Nothing) && spec.flags.has(Flags::BLOCKING);
         if !waits && !outcome.has_left() {

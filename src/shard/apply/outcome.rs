@@ -40,7 +40,7 @@ pub(in crate::shard) fn conclude(
     match result {
         Ok(()) if found_nothing => Ok(CommandOutcome::Nothing),
         Ok(()) => Ok(CommandOutcome::Done),
-        Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(error),
+        Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(*error),
         Err(error) => Ok(fail(error, reply, start)),
     }
 }

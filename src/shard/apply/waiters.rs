@@ -194,7 +194,7 @@ impl<'p> Execution<'_, 'p> {
 
     fn has_news(&self, db: Db, args: &[&[u8]]) -> StorageResult<bool> {
         match has_news(&self.context(db), args) {
-            Err(CommandError::Storage(error)) => Err(error),
+            Err(CommandError::Storage(error)) => Err(*error),
             other => Ok(other.unwrap_or(true)),
         }
     }

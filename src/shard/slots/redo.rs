@@ -90,7 +90,7 @@ fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_f
     let mut replies = ReplyBuffer::default();
     replies.limit(REPLY_MAX_BYTES);
     match handler(&mut context, args, &mut replies.reply(Protocol::Resp2)) {
-        Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(error),
+        Err(CommandError::Storage(error)) if !error.is_deterministic() => Err(*error),
         result if is_replayed || result.is_err() == has_failed => Ok(()),
         _ => Err(corrupt(&format!("{} had a different result than on the source shard", spec.name))),
     }
