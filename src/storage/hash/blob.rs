@@ -86,7 +86,11 @@ impl Blob {
             if total >= usize::from(LONG) {
                 memory.add(SHARED_HEADER_BYTES).cast::<u64>().write_unaligned(total as u64);
             }
-            copy_parts(memory.add(whole_bytes(total) - total).as_ptr(), parts);
+            let mut target = memory.add(whole_bytes(total) - total).as_ptr();
+            for part in parts {
+                ptr::copy_nonoverlapping(part.as_ptr(), target, part.len());
+                target = target.add(part.len());
+            }
         }
         let (low, high) = split_address(memory);
         Self { low, high }
@@ -109,20 +113,17 @@ impl Blob {
         unsafe { NonNull::new_unchecked(ptr::with_exposed_provenance_mut(self.address())) }
     }
 
-    /// Overwrites the bytes in place. Returns `false`, changing nothing, if the length differs or a clone shares them.
+    /// Returns the bytes for a change in place, or `None` if a clone shares them.
     #[inline(always)]
-    pub(super) fn overwrite(&mut self, parts: &[&[u8]]) -> bool {
-        if parts.iter().map(|part| part.len()).sum::<usize>() != self.len() {
-            return false;
-        }
-        // Acquire: reads by a dropped clone must happen before this write.
+    pub(super) fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+        let (start, length) = self.span();
+        // Acquire: reads by a dropped clone must happen before the caller's writes.
         if self.owners().is_some_and(|owners| owners.load(Ordering::Acquire) & OWNERS_MASK > 1) {
-            return false;
+            return None;
         }
-        // SAFETY: the total length of `parts` equals the blob's length. This blob is the only owner and is borrowed
-        // mutably, so nothing else reads the bytes and no part overlaps them.
-        unsafe { copy_parts(self.span().0.as_ptr(), parts) };
-        true
+        // SAFETY: `length` initialised bytes begin at `start`. This blob is their only owner and is borrowed mutably,
+        // so nothing else refers to them.
+        Some(unsafe { slice::from_raw_parts_mut(start.as_ptr(), length) })
     }
 
     #[inline]
@@ -198,21 +199,6 @@ impl Blob {
         // Skip redundant stores, so that threads reading a hot key do not contend for its cache line.
         if current.load(Ordering::Relaxed) != clock {
             current.store(clock, Ordering::Relaxed);
-        }
-    }
-}
-
-/// Concatenates `parts` into `target`.
-///
-/// # Safety
-/// `target` must be valid for writes of the length of all parts, and none may overlap it.
-unsafe fn copy_parts(mut target: *mut u8, parts: &[&[u8]]) {
-    for part in parts {
-        // SAFETY: the caller guarantees that the target is valid and does not overlap `part`. A slice is valid for
-        // reads of its length.
-        unsafe {
-            ptr::copy_nonoverlapping(part.as_ptr(), target, part.len());
-            target = target.add(part.len());
         }
     }
 }
@@ -299,7 +285,7 @@ mod tests {
             assert_eq!((blob.len(), blob.clock(), blob.bytes()), (length, 9, &bytes[..]));
             assert!(blob.taken_bytes() >= length + SHORT_HEADER_BYTES);
             let other = vec![7; length];
-            assert!(blob.overwrite(&[&other]));
+            blob.bytes_mut().unwrap().copy_from_slice(&other);
             assert_eq!((blob.len(), blob.clock(), blob.bytes()), (length, 9, &other[..]));
         }
     }
@@ -312,9 +298,9 @@ mod tests {
             let clone = blob.clone();
             let is_shared = length >= SHARED_MIN_BYTES;
             assert_eq!(clone.address() == blob.address(), is_shared);
-            assert_eq!(blob.overwrite(&[&new]), !is_shared);
+            assert_eq!(blob.bytes_mut().map(|bytes| bytes.copy_from_slice(&new)).is_none(), is_shared);
             std::thread::spawn(move || assert_eq!((clone.bytes(), clone.clock()), (&old[..], 5))).join().unwrap();
-            assert!(blob.overwrite(&[&new]));
+            blob.bytes_mut().unwrap().copy_from_slice(&new);
             let last = blob.clone();
             drop(blob);
             assert_eq!(last.bytes(), new);
@@ -327,16 +313,6 @@ mod tests {
         blob.owners().unwrap().store(OWNERS_MASK, Ordering::Relaxed);
         assert_ne!(blob.clone().address(), blob.address());
         blob.owners().unwrap().store(1, Ordering::Relaxed);
-    }
-
-    #[test]
-    fn overwrites_only_the_same_length() {
-        let mut blob = Blob::concat(&[b"abc"], 1);
-        assert!(blob.overwrite(&[b"x", b"yz"]));
-        assert_eq!(blob.bytes(), b"xyz");
-        assert!(!blob.overwrite(&[b"longer"]));
-        assert!(!blob.overwrite(&[]));
-        assert_eq!(blob.bytes(), b"xyz");
     }
 
     #[test]

@@ -404,7 +404,27 @@ impl Database {
         self.update_byte_counts(slot, 0, bytes);
     }
 
+    #[inline]
     fn replace(
+        &mut self,
+        at @ HashedKey { slot, hash, key }: HashedKey<'_>,
+        position: usize,
+        expires_at: Option<UnixMs>,
+        value: NewValue<'_>,
+        clock: u32,
+    ) {
+        let blob = self.slot_to_overwrite(slot, position).table.blob_mut(position);
+        let (clock, old_expires_at) = (access::next(blob.clock(), clock), Record::of(blob).expires_at());
+        match value {
+            NewValue::Inline(payload) if record::overwrite(blob, expires_at, payload) => blob.set_clock(clock),
+            value => self.reallocate(at, position, expires_at, value, clock),
+        }
+        self.change_expiry((slot, hash, key), old_expires_at, expires_at);
+    }
+
+    /// Gives a key a new record with this clock. The caller must call `before_change` and update the expiry index.
+    #[inline(never)]
+    fn reallocate(
         &mut self,
         HashedKey { slot, hash, key }: HashedKey<'_>,
         position: usize,
@@ -412,9 +432,9 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
-        let table = self.slot_to_overwrite(slot, position);
+        let table = self.slots.get_mut(slot).expect("the position was found");
         let old = table.table.record(position);
-        let old_expires_at = old.expires_at();
+        let had_expiry = old.expires_at().is_some();
         let old_large = match old.payload() {
             Payload::Large(index) => Some(index),
             _ => None,
@@ -437,15 +457,13 @@ impl Database {
             }
         };
         let blob = table.table.blob_mut(position);
-        let clock = access::next(blob.clock(), clock);
-        record::replace(blob, key, expires_at, payload, clock);
+        *blob = record::create(key, expires_at, payload, clock);
         added += record_bytes(blob);
-        if (freed, old_expires_at.is_some()) != (added, expires_at.is_some()) {
+        if (freed, had_expiry) != (added, expires_at.is_some()) {
             self.update_byte_counts(slot, freed, added);
-            self.census.remove(slot, key, old_expires_at.is_some(), freed);
+            self.census.remove(slot, key, had_expiry, freed);
             self.census.add(slot, key, expires_at.is_some(), added);
         }
-        self.change_expiry((slot, hash, key), old_expires_at, expires_at);
         self.change_field_expiry((slot, hash, key), old_fields_due, fields_due);
     }
 

@@ -109,9 +109,11 @@ impl LargeHash {
         let old = Record::of(blob).expires_at();
         let is_new = Record::of(blob).is_expired(now);
         let new = old.filter(|_| expiry == FieldExpiry::Keep && !is_new);
-        self.bytes -= record_bytes(blob);
-        record::replace(blob, field, new, Payload::Bytes { bytes: value, edited: false }, 0);
-        self.bytes += record_bytes(blob);
+        if !record::overwrite(blob, new, Payload::Bytes { bytes: value, edited: false }) {
+            self.bytes -= record_bytes(blob);
+            *blob = create(field, value, new);
+            self.bytes += record_bytes(blob);
+        }
         self.change_expiry((hash, field), old, new);
         is_new
     }

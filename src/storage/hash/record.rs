@@ -70,9 +70,9 @@ fn parse_canonical(bytes: &[u8]) -> Option<i64> {
     crate::types::number::parse_i64(bytes)
 }
 
-/// Calls `with` with a record's encoded header, key and payload.
+/// Calls `with` with a payload's tag and encoding.
 #[inline(always)]
-fn with_parts<T>(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, with: impl FnOnce(&[&[u8]]) -> T) -> T {
+fn with_encoded<T>(payload: Payload<'_>, with: impl FnOnce(u8, &[u8]) -> T) -> T {
     let number: [u8; 8];
     let index: [u8; 4];
     let (tag, payload) = match payload {
@@ -90,45 +90,51 @@ fn with_parts<T>(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, w
             (FORM_LARGE, &index[..])
         }
     };
-    let mut head = [0; HEAD_MAX_BYTES];
-    let length = write_head(&mut head, tag, expires_at, key.len());
-    with(&[&head[..length], key, payload])
+    with(tag, payload)
 }
 
-/// Writes a record's header and returns its length.
-#[inline]
-fn write_head(head: &mut [u8; HEAD_MAX_BYTES], tag: u8, expires_at: Option<UnixMs>, key_bytes: usize) -> usize {
-    head[0] = tag;
-    let mut length = 1;
-    if let Some(UnixMs(at)) = expires_at {
-        head[0] |= EXPIRES;
-        head[1..9].copy_from_slice(&at.to_le_bytes());
-        length = 9;
-    }
-    length + write_varint(&mut head[length..], key_bytes as u64)
+/// Writes a record's tag and expiry, and returns their length.
+#[inline(always)]
+fn write_start(record: &mut [u8], tag: u8, expires_at: Option<UnixMs>) -> usize {
+    record[0] = tag;
+    let Some(UnixMs(at)) = expires_at else { return 1 };
+    record[0] |= EXPIRES;
+    record[1..9].copy_from_slice(&at.to_le_bytes());
+    9
 }
 
 #[inline]
 pub(super) fn create(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, clock: u32) -> Blob {
-    with_parts(key, expires_at, payload, |parts| Blob::concat(parts, clock))
+    with_encoded(payload, |tag, payload| {
+        let mut head = [0; HEAD_MAX_BYTES];
+        let start = write_start(&mut head, tag, expires_at);
+        let length = start + write_varint(&mut head[start..], key.len() as u64);
+        Blob::concat(&[&head[..length], key, payload], clock)
+    })
 }
 
-/// Replaces a record, in place if its length is unchanged and its blob is not shared.
+/// Changes a record's expiry and payload in place. Returns `false`, changing nothing, if either would change its size,
+/// the blob is shared, or the record names a large value.
 #[inline(always)]
-pub(super) fn replace(blob: &mut Blob, key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, clock: u32) {
-    with_parts(
-        key,
-        expires_at,
+pub(super) fn overwrite(blob: &mut Blob, expires_at: Option<UnixMs>, payload: Payload<'_>) -> bool {
+    let Some(record) = blob.bytes_mut() else { return false };
+    let old = Record(record);
+    if old.tag() & FORM_MASK == FORM_LARGE || old.expires_at().is_some() != expires_at.is_some() {
+        return false;
+    }
+    let start = record.len() - old.payload_bytes().len();
+    with_encoded(
         payload,
         #[inline(always)]
-        |parts| {
-            if blob.overwrite(parts) {
-                blob.set_clock(clock);
-            } else {
-                *blob = Blob::concat(parts, clock);
+        |tag, payload| {
+            let fits = payload.len() == record.len() - start;
+            if fits {
+                write_start(record, tag, expires_at);
+                record[start..].copy_from_slice(payload);
             }
+            fits
         },
-    );
+    )
 }
 
 /// Decodes a multi-byte key length. Returns the length and the size of its varint.
@@ -223,6 +229,31 @@ mod tests {
                     assert_eq!(record.key(), key);
                     assert_eq!(record.expires_at(), expires_at);
                     assert_eq!(record.payload(), payload);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_record_is_overwritten_only_if_its_layout_stays() {
+        let text = |bytes, edited| Payload::Bytes { bytes, edited };
+        let payloads = [
+            (text(b"12345678", true), 8),
+            (Payload::Int(7), 8),
+            (Payload::Set(b"abcd"), 4),
+            (text(b"", false), 0),
+            (Payload::Large(1), 4),
+        ];
+        let records = [None, Some(UnixMs(1)), Some(UnixMs(-2))].map(|at| payloads.map(|payload| (at, payload)));
+        for key in [&b"key"[..], &[b'k'; 300]] {
+            for &(old_at, (old, old_bytes)) in records.as_flattened() {
+                for &(new_at, (new, new_bytes)) in records.as_flattened() {
+                    let mut blob = create(key, old_at, old, 3);
+                    let fits =
+                        (old_at.is_some(), old_bytes) == (new_at.is_some(), new_bytes) && old != Payload::Large(1);
+                    assert_eq!(overwrite(&mut blob, new_at, new), fits);
+                    let (at, payload) = if fits { (new_at, new) } else { (old_at, old) };
+                    assert_eq!(blob.bytes(), create(key, at, payload, 3).bytes());
                 }
             }
         }
