@@ -151,36 +151,36 @@ impl RequestParser {
         self.parse_bulks(buffer, limits)
     }
 
-    /// The fast path for authenticated clients: parses the next request if it is a complete, short array of short
-    /// arguments within the limits, and appends their ranges to `out`. If it returns false, nothing has changed, and
-    /// the caller must use [`parse`](Self::parse).
-    #[inline]
-    pub(crate) fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
-        if self.args_left > 0 || !limits.authenticated || buffer.get(self.consumed) != Some(&b'*') {
-            return false;
+    /// The fast path for authenticated clients: parses requests for as long as they are complete, short arrays of short
+    /// arguments within the limits. Appends the ranges of their arguments to `ranges`, and the end of each request in
+    /// `ranges` to `ends`, until that has `most` items. Any other request is left to [`parse`](Self::parse).
+    ///
+    /// Not inlined, because the caller's loop leaves too few registers.
+    #[inline(never)]
+    pub(crate) fn parse_usual(
+        &mut self,
+        buffer: &[u8],
+        limits: &ParseLimits,
+        ranges: &mut Vec<Range<usize>>,
+        ends: &mut Vec<usize>,
+        most: usize,
+    ) {
+        if self.args_left > 0 || !limits.authenticated {
+            return;
         }
-        let header = short_number(buffer, self.consumed);
-        let Some((count, mut cursor)) = header.filter(|&(count, _)| (1..=limits.max_args).contains(&(count as i64)))
-        else {
-            return false;
-        };
-        let (before, mut rest) = (out.len(), &buffer[cursor..]);
-        for _ in 0..count {
-            if let Some((length, header_bytes)) = short_bulk_header(rest)
-                && length as i64 <= limits.max_bulk_bytes
-                && let Some(behind) = rest.get(header_bytes + length + 2..)
-            {
-                let start = cursor + header_bytes;
-                out.push(start..start + length);
-                (cursor, rest) = (start + length + 2, behind);
-            } else {
-                out.truncate(before);
-                return false;
-            }
+        let mut cursor = self.consumed;
+        while ends.len() < most {
+            let Some(end) = usual_request(buffer, cursor, limits, ranges) else {
+                ranges.truncate(ends.last().copied().unwrap_or(0));
+                break;
+            };
+            ends.push(ranges.len());
+            cursor = end;
         }
-        self.forget_args();
-        (self.base, self.consumed, self.scanned, self.wanted) = (cursor, cursor, 0, None);
-        true
+        if cursor > self.consumed {
+            self.forget_args();
+            (self.base, self.consumed, self.scanned, self.wanted) = (cursor, cursor, 0, None);
+        }
     }
 
     /// Returns the number of arguments of the request that [`parse`](Self::parse) found, including the command's name.
@@ -434,12 +434,29 @@ fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
     }
 }
 
-/// Like `short_number`, for a bulk header at the front of `bytes`. It requires six bytes, the length of `$999\r\n`. No
-/// complete bulk string is shorter, so that one length check suffices.
+/// Like `short_number`, for a header that begins with `marker`. It requires six bytes, the length of `$999\r\n`. No
+/// complete request or bulk string is shorter, so that one length check suffices.
 #[inline(always)]
-fn short_bulk_header(bytes: &[u8]) -> Option<(usize, usize)> {
-    let header = bytes.first_chunk::<6>().filter(|header| header[0] == b'$')?;
-    short_number(header, 0)
+fn short_header(buffer: &[u8], at: usize, marker: u8) -> Option<(usize, usize)> {
+    let header = buffer.get(at..at + 6).filter(|header| header[0] == marker)?;
+    short_number(header, 0).map(|(number, header_bytes)| (number, at + header_bytes))
+}
+
+/// Appends the arguments of the request at `at`, and returns its end. Returns `None`, perhaps after some arguments,
+/// unless it is a complete array within the limits, all of whose headers are short.
+#[inline(always)]
+fn usual_request(buffer: &[u8], at: usize, limits: &ParseLimits, ranges: &mut Vec<Range<usize>>) -> Option<usize> {
+    let is_allowed = |&(count, _): &(usize, usize)| (1..=limits.max_args).contains(&(count as i64));
+    let (count, mut cursor) = short_header(buffer, at, b'*').filter(is_allowed)?;
+    for _ in 0..count {
+        let (length, start) = short_header(buffer, cursor, b'$')?;
+        if length as i64 > limits.max_bulk_bytes {
+            return None;
+        }
+        ranges.push(start..start + length);
+        cursor = start + length + 2;
+    }
+    (cursor <= buffer.len()).then_some(cursor)
 }
 
 #[cfg(test)]

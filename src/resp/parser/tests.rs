@@ -32,12 +32,16 @@ fn drive_with(
         rest = later;
         buffer.extend_from_slice(arrived);
         loop {
-            let mut ranges = Vec::new();
-            if takes_short_way && parser.parse_usual(&buffer, limits, &mut ranges) {
-                requests.push(ranges.into_iter().map(|range| buffer[range].to_vec()).collect());
-                continue;
+            if takes_short_way {
+                let (mut ranges, mut ends, mut start) = (Vec::new(), Vec::new(), 0);
+                parser.parse_usual(&buffer, limits, &mut ranges, &mut ends, 3);
+                assert!(ends.len() <= 3);
+                for end in ends {
+                    requests.push(ranges[start..end].iter().map(|range| buffer[range.clone()].to_vec()).collect());
+                    start = end;
+                }
+                assert_eq!(start, ranges.len());
             }
-            assert!(ranges.is_empty());
             match parser.parse(&buffer, limits) {
                 Ok(Parsed::Request) => {
                     let mut args = SmallVec::new();

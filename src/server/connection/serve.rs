@@ -276,7 +276,8 @@ impl Connection {
                 dispatcher.requests += 1;
             }
             if let Some(aside) = input.aside.take() {
-                let args: Arguments<'_> = aside.iter().map(Vec::as_slice).collect();
+                let mut args = Arguments::new();
+                args.extend(aside.iter().map(Vec::as_slice));
                 let outcome =
                     dispatcher.dispatch(&mut self.session, &mut self.batches, (&args, None), &mut self.socket.output);
                 drop(args);
@@ -314,22 +315,25 @@ impl Connection {
         budget: &mut usize,
     ) -> Option<Step> {
         let Input { bytes, read_ahead, aside, .. } = input;
-        let (bytes, mut look_ups) = (&bytes[..], LookUps::new());
-        if read_ahead
-            .first_of_several(bytes)
-            .is_some_and(|name| self.batches.is_empty() && dispatcher.prefetches_for(name))
-        {
-            read_ahead.look_ups(bytes, self.session.db, &mut look_ups);
+        if read_ahead.is_empty() {
+            return None;
+        }
+        let mut arguments = Arguments::new();
+        let mut look_ups = LookUps::new();
+        read_ahead.arguments(bytes, &mut arguments);
+        let mut rest = &arguments[..];
+        if read_ahead.is_new_series() && self.batches.is_empty() && dispatcher.prefetches_for(rest[0]) {
+            read_ahead.look_ups(rest, self.session.db, &mut look_ups);
             dispatcher.prefetch(&look_ups);
         }
         let mut known = look_ups.iter().map(|look_up| &look_up.at);
-        while *budget > 0 && !read_ahead.is_empty() {
-            let mut args = Arguments::new();
-            read_ahead.take(bytes, &mut args);
-            let request = (&args[..], known.next());
+        while *budget > 0
+            && let Some(args) = read_ahead.take(&mut rest)
+        {
+            let request = (args, known.next());
             let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, request, &mut self.socket.output);
             dispatcher.requests += 1;
-            if let Some(step) = self.after(outcome, || *aside = Some(owned(&args))) {
+            if let Some(step) = self.after(outcome, || *aside = Some(owned(args))) {
                 return Some(step);
             }
             *budget = if dispatcher.has_done_much(&self.socket.output) { 0 } else { *budget - 1 };
@@ -380,8 +384,9 @@ impl Connection {
         // Authentication changes the parser's limits, so until then requests are parsed one at a time.
         let most = if limits.authenticated { LOOK_AHEAD_COMMANDS_MAX } else { 1 };
         while input.read_ahead.len() < most {
-            if input.read_ahead.try_push(|ranges| input.parser.parse_usual(&input.bytes, &limits, ranges)) {
-                continue;
+            input.read_ahead.push_usual(&mut input.parser, &input.bytes, &limits, most);
+            if input.read_ahead.len() == most {
+                break;
             }
             match input.parser.parse(&input.bytes, &limits) {
                 Ok(Parsed::Request) if input.parser.is_inline() => {
@@ -389,7 +394,7 @@ impl Connection {
                     input.inline = Some(input.parser.args(&input.bytes).map(<[u8]>::to_vec).collect());
                     break;
                 }
-                Ok(Parsed::Request) => input.read_ahead.push(|ranges| input.parser.ranges_into(ranges)),
+                Ok(Parsed::Request) => input.read_ahead.push(&input.parser),
                 Ok(Parsed::Incomplete) | Err(_) if !input.read_ahead.is_empty() => break,
                 Ok(Parsed::Incomplete) | Err(_) if !self.batches.is_empty() => return Some(Step::Submit),
                 Ok(Parsed::Incomplete) => return Some(Step::Drained),
