@@ -39,9 +39,14 @@ impl ErrorStats {
     /// not within a line.
     #[inline]
     pub(crate) fn count_in<'a>(&self, chunks: impl IntoIterator<Item = &'a [u8]>) {
+        const OK: &[u8] = b"+OK\r\n";
         let mut at = 0;
         for chunk in chunks {
             while let Some(rest @ [kind, ..]) = chunk.get(at..) {
+                if rest.starts_with(OK) {
+                    at += OK.len();
+                    continue;
+                }
                 let line = &rest[1..rest.iter().position(|&byte| byte == b'\r').unwrap_or(rest.len()).max(1)];
                 at += line.len() + 3;
                 match kind {
@@ -88,7 +93,8 @@ mod tests {
     #[test]
     fn nested_errors_are_found_and_values_that_look_like_errors_are_not() {
         let errors = ErrorStats::default();
-        let chunks: [&[u8]; 4] = [b"$-1\r\n*3\r\n-OOM a\r\n:-1\r\n$10\r\n-A\r\n", b"", b"-B\r\n-C", b"\r\n-ERR\r\n"];
+        let chunks: [&[u8]; 4] =
+            [b"$-1\r\n*3\r\n-OOM a\r\n:-1\r\n$10\r\n-A\r\n", b"", b"-B\r\n-C", b"\r\n+OK\r\n-ERR\r\n"];
         errors.count_in(chunks);
         assert_eq!(Vec::from_iter(errors.by_code()), [("ERR".to_owned(), 1), ("OOM".to_owned(), 1)]);
     }

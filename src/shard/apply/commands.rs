@@ -11,6 +11,9 @@ use crate::storage::{Address, LookUp, StorageResult};
 use crate::types::Db;
 use crate::types::rng::Rng;
 
+/// The arguments for which each command gets room in advance.
+const USUAL_ARGS: usize = 4;
+
 #[derive(Clone, Copy, Default)]
 struct Prefetched<'p> {
     db: Db,
@@ -109,6 +112,7 @@ impl<'p> Commands<'p> {
 
     fn decode(&mut self, store: &Store) -> StorageResult<()> {
         self.args.clear();
+        self.args.reserve(self.records.remaining_bytes().min(USUAL_ARGS * LOOK_AHEAD_COMMANDS_MAX));
         self.seed = self.seed.wrapping_add(self.decoded as u64);
         (self.decoded, self.taken) = (0, 0);
         let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> = SmallVec::new();

@@ -221,7 +221,10 @@ impl Queue {
 
     /// Opens an entry. The term of its fence is filled in when it is closed.
     fn new_entry(&self, has_fence: bool) -> Waiting {
-        let mut log = vec![0; HEADER_BYTES];
+        /// Enough for the header, the usual settings and a short command.
+        const FIRST_CAPACITY_BYTES: usize = 256;
+        let mut log = Vec::with_capacity(FIRST_CAPACITY_BYTES);
+        log.resize(HEADER_BYTES, 0);
         let mut encoder = Encoder(&mut log);
         if has_fence {
             encoder.fence(0);
