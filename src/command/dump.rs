@@ -65,22 +65,21 @@ const RESTORE: CommandSpec = CommandSpec {
 
 fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let at = ctx.at(args[1]);
-    let found = match ctx.lookup_meta(at.key)? {
-        Some(_) => ctx.engine(at).object(at, ctx.now)?,
-        None => None,
-    };
-    match found {
-        Some((mut object, _)) => {
-            if !ctx.store.is_in_memory(at.db, at.key) {
-                // The payload and the reply are further copies.
-                crate::storage::rows::reserve(object.nominal_bytes())?;
-            }
-            object.convert_times(&|at| ctx.shared.clock_step.on_wall_clock(at));
-            let options = SaveOptions { encoding: ctx.store.encoding(), compress: true };
-            let dialect = if ctx.level >= Level::REDIS_8 { Dialect::Redis } else { Dialect::Redis70 };
-            reply.bulk(&rdb::dump_for(dialect, &object, options));
+    let (engine, options) = (ctx.engine(at), SaveOptions { encoding: ctx.store.encoding(), compress: true });
+    if ctx.lookup_meta(at.key)?.is_none() {
+        reply.null();
+    } else if let Some((view, _)) = engine.value_view(at, ctx.now) {
+        reply.bulk(&rdb::dump_view(&view, options));
+    } else if let Some((mut object, _)) = engine.object(at, ctx.now)? {
+        if !ctx.store.is_in_memory(at.db, at.key) {
+            // The payload and the reply are further copies.
+            crate::storage::rows::reserve(object.nominal_bytes())?;
         }
-        None => reply.null(),
+        object.convert_times(&|at| ctx.shared.clock_step.on_wall_clock(at));
+        let dialect = if ctx.level >= Level::REDIS_8 { Dialect::Redis } else { Dialect::Redis70 };
+        reply.bulk(&rdb::dump_for(dialect, &object, options));
+    } else {
+        reply.null();
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ pub mod zsets;
 pub use address::Address;
 pub(crate) use address::LookUp;
 pub use collections::{HashRead, ZsetRead};
-pub(crate) use collections::{ListEngine, ListRead, SetEngine, SetRead, ZsetEngine};
+pub(crate) use collections::{ListEngine, ListRead, SetEngine, SetRead, ValueView, ZsetEngine};
 pub use error::{StorageError, StorageResult};
 pub use field_expiry::ExpiringField;
 pub(crate) use lists::ListEnd;
@@ -158,6 +158,10 @@ pub trait Engine:
     ) -> StorageResult<Option<()>>;
     /// Returns an engine-independent copy of the whole value, and its expiry.
     fn object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<(Object, Option<UnixMs>)>>;
+    /// Like `object`, without the copy. Returns `None` also for a value that this engine cannot show as a view.
+    fn value_view(&self, _: Address<'_>, _: UnixMs) -> Option<(ValueView<'_>, Option<UnixMs>)> {
+        None
+    }
     /// Returns the `count` earliest expiry times of a database, for statistics. `count` must be at least 1.
     /// The hash engine includes hidden keys.
     fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>>;

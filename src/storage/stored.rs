@@ -7,7 +7,7 @@ use super::rdb::file::{FileWriter, Items, Outline};
 use super::rows::{Stop, interruptible};
 use super::streams::{IdRange, NodeMark, StreamEntry, StreamObject, StreamView};
 use super::strings::StringRead;
-use super::{Address, Engine, HashRead, KeyMeta, Kind, ListRead, Object, SetRead, StorageResult, ZsetRead};
+use super::{Address, Engine, HashRead, KeyMeta, Kind, ListRead, Object, SetRead, StorageResult, ValueView, ZsetRead};
 use crate::types::UnixMs;
 
 /// A value of a core type in an engine's files is streamed instead of copied if it exceeds this size.
@@ -55,6 +55,26 @@ impl<'e> Stored<'e> {
         };
         Ok(large.map(|large| (Self::Large(Box::new(large)), expires_at)))
     }
+}
+
+/// A value to be written to an RDB file.
+pub(crate) enum Saved<'e> {
+    View(ValueView<'e>),
+    Stored(Stored<'e>),
+}
+
+impl<'e> Saved<'e> {
+    /// Returns the value and expiry of a live key.
+    pub(crate) fn read(
+        engine: &'e dyn Engine,
+        at: Address<'_>,
+        now: UnixMs,
+    ) -> StorageResult<Option<(Self, Option<UnixMs>)>> {
+        Ok(match engine.value_view(at, now) {
+            Some((view, expires_at)) => Some((Self::View(view), expires_at)),
+            None => Stored::read(engine, at, now)?.map(|(value, expires_at)| (Self::Stored(value), expires_at)),
+        })
+    }
 
     /// Writes the value to an RDB file. `convert` maps each absolute time inside the value to the time to write.
     pub(crate) fn save(
@@ -65,11 +85,12 @@ impl<'e> Stored<'e> {
         convert: &dyn Fn(UnixMs) -> UnixMs,
     ) -> io::Result<()> {
         match self {
-            Self::Whole(mut object) => {
+            Self::View(view) => writer.view(key, expires_at, &view, options),
+            Self::Stored(Stored::Whole(mut object)) => {
                 object.convert_times(convert);
                 writer.object(key, expires_at, &object, options)
             }
-            Self::Large(large) => {
+            Self::Stored(Stored::Large(large)) => {
                 if let Large::String(string) = &*large {
                     return writer.long_string((key, expires_at), string, options.compress);
                 }

@@ -25,15 +25,32 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
-    let mut magnitude = 0u64;
-    for byte in digits {
-        let digit = byte.wrapping_sub(b'0');
-        if digit > 9 {
-            return None;
-        }
-        magnitude = magnitude * 10 + u64::from(digit);
-    }
+    let magnitude = match digits.len() {
+        4..=8 => parse_word(digits)?,
+        _ => digits.iter().try_fold(0, |magnitude, byte| {
+            let digit = byte.wrapping_sub(b'0');
+            (digit <= 9).then(|| magnitude * 10 + u64::from(digit))
+        })?,
+    };
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
+}
+
+/// Parses four to eight decimal digits at once, because the exit of a loop over them would be mispredicted.
+#[inline]
+fn parse_word(digits: &[u8]) -> Option<u64> {
+    const fn each(byte: u8) -> u64 {
+        u64::from_le_bytes([byte; 8])
+    }
+    let [first, last] = [digits.first_chunk()?, digits.last_chunk()?].map(|&four| u64::from(u32::from_le_bytes(four)));
+    // The two halves may overlap. Digits become their values, behind leading zeros.
+    let unused_bits = 8 * (8 - digits.len());
+    let word = (first << unused_bits | last << 32) ^ (each(b'0') << unused_bits);
+    if (word | word.wrapping_add(each(6))) & each(0xf0) != 0 {
+        return None;
+    }
+    let pairs = (word * 10 + (word >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_ffff_0000_ffff;
+    Some((fours & 0xffff) * 10_000 + (fours >> 32))
 }
 
 /// Parses a `u64` like Redis's `string2ull`, which falls back to `strtoull`: leading whitespace, a `+` and leading

@@ -12,7 +12,7 @@ use crate::shard::Shard;
 use crate::shard::events::feed::Feed;
 use crate::storage::hash::{HashEngine, HashSnapshot, SlotCursor};
 use crate::storage::rows::RowEngine;
-use crate::storage::stored::Stored;
+use crate::storage::stored::Saved;
 use crate::storage::{Address, EncodingSettings, Engine, ScanCursor, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
@@ -24,7 +24,7 @@ const STEP_KEYS: usize = 256;
 pub(crate) type VisitValue<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, &crate::storage::Object) -> io::Result<()> + 'v;
 
 /// Like `VisitValue`, but the value may still be in its engine.
-type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Stored<'_>) -> io::Result<()> + 'v;
+type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Saved<'_>) -> io::Result<()> + 'v;
 /// Called with a key and the engine that holds it.
 type VisitKey<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> io::Result<()> + 'v;
 
@@ -91,7 +91,7 @@ impl ShardImage {
     pub(crate) fn for_each_stored(self, visit: &mut VisitStored<'_>) -> io::Result<()> {
         let now = self.now;
         self.for_each_key(&mut |engine, at| {
-            let found = Stored::read(engine, at, now).map_err(io::Error::other)?;
+            let found = Saved::read(engine, at, now).map_err(io::Error::other)?;
             found.map_or(Ok(()), |(value, expires_at)| visit(at.db, at.key, expires_at, value))
         })
     }

@@ -7,11 +7,13 @@
 mod hashes;
 mod lists;
 mod sets;
+mod view;
 mod zsets;
 
 pub use hashes::HashRead;
 pub(crate) use lists::{ListEngine, ListRead};
 pub(super) use sets::pop_random_by_name;
 pub(crate) use sets::{SetEngine, SetRead};
+pub(crate) use view::ValueView;
 pub(crate) use zsets::ZsetEngine;
 pub use zsets::ZsetRead;

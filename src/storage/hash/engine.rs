@@ -28,7 +28,7 @@ use crate::storage::streams::{StreamEngine, StreamObject};
 use crate::storage::value::EngineUsage;
 use crate::storage::{
     Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, ListEngine, LookUp, Object, ScanCursor,
-    SetEngine, StorageError, StorageResult, StringValue, SyncJob, VisitKey, ZsetEngine,
+    SetEngine, StorageError, StorageResult, StringValue, SyncJob, ValueView, VisitKey, ZsetEngine,
 };
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
@@ -359,6 +359,19 @@ impl Engine for HashEngine {
             View::Other(_) => return Err(StorageError::WrongType),
         };
         Ok(object.map(|object| (object, found.record.expires_at())))
+    }
+
+    fn value_view(&self, at: Address<'_>, now: UnixMs) -> Option<(ValueView<'_>, Option<UnixMs>)> {
+        let found = self.live(at, now)?;
+        let view = match found.view(now) {
+            View::String(value) => ValueView::String(value.into_bytes()),
+            View::Hash(hash) if !hash.has_expiries() => ValueView::Hash(hash),
+            View::Zset(zset) => ValueView::Zset(zset),
+            View::Other(Kind::List) => ValueView::List(found.list()?),
+            View::Other(Kind::Set) => ValueView::Set(super::sets::view(found).ok()?),
+            View::Hash(_) | View::Other(_) => return None,
+        };
+        Some((view, found.record.expires_at()))
     }
 
     fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>> {

@@ -65,7 +65,7 @@ const VERIFIED: &str = "packed elements are verified when they are made";
 impl<'a> Iterator for Elements<'a> {
     type Item = &'a [u8];
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         let first = usize::from(*self.rest.first()?);
         // Fast path for a one-byte length and size, because decoding varints would dominate the time of an iteration.

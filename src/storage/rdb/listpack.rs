@@ -14,6 +14,7 @@
 //! A count of 65535 means that the count is unknown.
 
 use std::borrow::Cow;
+use std::hint::select_unpredictable;
 
 use super::input::Memory;
 use crate::codec::{DecodeError, Reader};
@@ -22,6 +23,8 @@ use crate::types::number::parse_i64;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 255;
+/// The initial capacity of a writer.
+const INITIAL_BYTES: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item<'a> {
@@ -135,7 +138,9 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new() -> Self {
-        Self { bytes: vec![0; HEADER_BYTES], count: 0 }
+        let mut bytes = Vec::with_capacity(INITIAL_BYTES);
+        bytes.resize(HEADER_BYTES, 0);
+        Self { bytes, count: 0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -152,6 +157,7 @@ impl Writer {
     }
 
     /// Appends a string, encoded as an integer if it is the canonical decimal form of an `i64`.
+    #[inline(always)]
     pub(super) fn push(&mut self, bytes: &[u8]) {
         match parse_i64(bytes) {
             Some(number) => self.push_int(number),
@@ -173,27 +179,35 @@ impl Writer {
         self.end_entry(start);
     }
 
+    #[inline(always)]
     pub(super) fn push_int(&mut self, number: i64) {
-        let start = self.bytes.len();
-        let bytes = number.to_le_bytes();
-        let mut push = |encoding, width| {
-            self.bytes.push(encoding);
-            self.bytes.extend_from_slice(&bytes[..width]);
+        let Ok(number) = i32::try_from(number) else {
+            let start = self.bytes.len();
+            self.bytes.push(0xf4);
+            self.bytes.extend_from_slice(&number.to_le_bytes());
+            return self.end_entry(start);
         };
-        match number {
-            0..128 => self.bytes.push(bytes[0]),
-            -4096..4096 => self.bytes.extend_from_slice(&[0xc0 | (number >> 8) as u8 & 0x1f, bytes[0]]),
-            -0x8000..0x8000 => push(0xf1, 2),
-            -0x80_0000..0x80_0000 => push(0xf2, 3),
-            -0x8000_0000..0x8000_0000 => push(0xf3, 4),
-            _ => push(0xf4, 8),
-        }
-        self.end_entry(start);
+        // Builds the entry in one word, without branches: the widths of consecutive numbers are unpredictable.
+        let (bits, magnitude) = (u64::from(number.cast_unsigned()), number ^ (number >> 31));
+        let wide = 3 + u64::from(magnitude >= 0x8000) + u64::from(magnitude >= 0x80_0000);
+        let form = (bits << 8 | (0xf1 + wide - 3), wide);
+        let form = select_unpredictable(magnitude < 4096, (bits << 8 | 0xc0 | (bits >> 8 & 0x1f), 2), form);
+        let (encoded, length) = select_unpredictable(bits < 128, (bits, 1), form);
+        let entry = (encoded & ((1 << (8 * length)) - 1)) | length << (8 * length);
+        let end = self.bytes.len() + length as usize + 1;
+        self.bytes.extend_from_slice(&entry.to_le_bytes());
+        self.bytes.truncate(end);
+        self.count += 1;
     }
 
     fn end_entry(&mut self, start: usize) {
-        let (bytes, used) = back_length(self.bytes.len() - start);
-        self.bytes.extend_from_slice(&bytes[..used]);
+        match self.bytes.len() - start {
+            length @ 0..128 => self.bytes.push(length as u8),
+            length => {
+                let (bytes, used) = back_length(length);
+                self.bytes.extend_from_slice(&bytes[..used]);
+            }
+        }
         self.count += 1;
     }
 
@@ -247,6 +261,9 @@ mod tests {
             let text = number.to_string();
             let bytes = listpack(&[text.as_bytes()]);
             assert_eq!(decode(&bytes).expect("sound"), [Item::Int(number)]);
+            let fits = |bits: u32| (-(1 << (bits - 1))..1 << (bits - 1)).contains(&number);
+            let forms = [((0..128).contains(&number), 2), (fits(13), 3), (fits(16), 4), (fits(24), 5), (fits(32), 6)];
+            assert_eq!(int_bytes(number), forms.iter().find(|form| form.0).map_or(10, |form| form.1), "{number}");
         }
         assert_eq!(decode(&listpack(&[b"-0", b"01", b"+1", b""])).expect("sound").len(), 4);
     }

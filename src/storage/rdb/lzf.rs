@@ -6,6 +6,10 @@
 //! long    := 111ddddd llllllll dddddddd                        copy l + 9 bytes from d + 1 bytes back
 //! ```
 //! A copy may overlap its own output, which compresses repeated bytes.
+//!
+//! The compressor's output must never change, because a logged script can store the reply of DUMP.
+
+use std::cell::RefCell;
 
 const LITERAL_MAX_BYTES: usize = 32;
 const COPY_MIN_BYTES: usize = 3;
@@ -16,6 +20,8 @@ const LONG_COPY_BYTES: usize = 9;
 const DISTANCE_MAX: usize = 1 << 13;
 /// Index bits of the hash table that maps three-byte sequences to their last offset.
 const TABLE_BITS: u32 = 13;
+/// Selects the first three bytes of a word.
+const SEQUENCE_MASK: u32 = 0xff_ffff;
 /// The highest possible compression ratio: three bytes encode the longest copy.
 const EXPANSION_MAX: usize = COPY_MAX_BYTES / 3;
 
@@ -23,78 +29,139 @@ pub(super) fn can_expand(compressed: usize, length: usize) -> bool {
     length / EXPANSION_MAX <= compressed
 }
 
-fn place(bytes: &[u8]) -> usize {
-    let three = u32::from(bytes[0]) | u32::from(bytes[1]) << 8 | u32::from(bytes[2]) << 16;
-    // Knuth's multiplicative hash, whose upper bits are the well-mixed ones.
-    (three.wrapping_mul(0x9e37_79b1) >> (u32::BITS - TABLE_BITS)) as usize
+/// The last offset of each three-byte sequence, by hash. A thread reuses its table, because clearing it takes longer
+/// than compressing a short string.
+struct Table {
+    /// Offsets plus the `base` of their input, so that the entries of earlier inputs are below the current base.
+    entries: Box<[u32; 1 << TABLE_BITS]>,
+    next_base: u32,
 }
 
-/// Returns the length of the common prefix at two offsets, up to `limit`.
-fn common(input: &[u8], earlier: usize, later: usize, limit: usize) -> usize {
-    input[earlier..].iter().zip(&input[later..later + limit]).take_while(|(a, b)| a == b).count()
+thread_local! {
+    static TABLE: RefCell<Table> = RefCell::new(Table { entries: Box::new([0; 1 << TABLE_BITS]), next_base: 0 });
 }
 
-fn push_literals(out: &mut Vec<u8>, literals: &[u8]) {
-    for chunk in literals.chunks(LITERAL_MAX_BYTES) {
+/// The part of the table that belongs to one input.
+struct Seen<'t> {
+    entries: &'t mut [u32; 1 << TABLE_BITS],
+    base: u32,
+}
+
+impl Table {
+    fn begin(&mut self, input_bytes: usize) -> Seen<'_> {
+        let bytes = u32::try_from(input_bytes).unwrap_or(u32::MAX);
+        if self.next_base.checked_add(bytes).is_none() {
+            self.entries.fill(0);
+            self.next_base = 0;
+        }
+        let base = self.next_base;
+        self.next_base += bytes;
+        Seen { entries: &mut self.entries, base }
+    }
+}
+
+impl Seen<'_> {
+    /// Records the offset of a sequence. Returns the previous offset with the same hash, or 0 if there is none.
+    #[inline(always)]
+    fn replace(&mut self, sequence: u32, at: usize) -> usize {
+        // Knuth's multiplicative hash, whose upper bits are the well-mixed ones.
+        let place = sequence.wrapping_mul(0x9e37_79b1) >> (u32::BITS - TABLE_BITS);
+        // Offsets beyond 32 bits are not recorded.
+        let entry = if at < u32::MAX as usize { self.base + at as u32 } else { 0 };
+        std::mem::replace(&mut self.entries[place as usize], entry).saturating_sub(self.base) as usize
+    }
+
+    /// Records the sequences from offset `from` on, until one repeats within reach. Returns both of its offsets.
+    #[inline(always)]
+    fn find_repeat(&mut self, input: &[u8], from: usize) -> Option<(usize, usize)> {
+        // A sequence is read with the byte before it, so that the last one is a whole word too.
+        for (at, &word) in (from..).zip(input[from - 1..].array_windows()) {
+            let sequence = u32::from_le_bytes(word) >> 8;
+            let earlier = self.replace(sequence, at);
+            let word = *input[earlier..earlier + 4].as_array()?;
+            // One branch for both conditions, because the distance alone is unpredictable.
+            let difference = (u32::from_le_bytes(word) & SEQUENCE_MASK) ^ sequence;
+            if (difference as usize | ((at - earlier - 1) / DISTANCE_MAX)) == 0 {
+                return Some((earlier, at));
+            }
+        }
+        None
+    }
+}
+
+/// Returns the length of the common prefix. `earlier` must be at least as long as `later`.
+#[inline(always)]
+fn common(earlier: &[u8], later: &[u8]) -> usize {
+    let mut length = 0;
+    while let (Some(&a), Some(&b)) = (earlier[length..].first_chunk(), later[length..].first_chunk()) {
+        match u64::from_le_bytes(a) ^ u64::from_le_bytes(b) {
+            0 => length += a.len(),
+            difference => return length + (difference.trailing_zeros() / u8::BITS) as usize,
+        }
+    }
+    length + earlier[length..].iter().zip(&later[length..]).take_while(|(a, b)| a == b).count()
+}
+
+/// Appends the first `count` bytes of `input` as literals.
+#[inline(always)]
+fn push_literals(out: &mut Vec<u8>, input: &[u8], count: usize) {
+    if let Some(block) = input.first_chunk::<LITERAL_MAX_BYTES>().filter(|_| count <= LITERAL_MAX_BYTES) {
+        // Copying a whole block and dropping its excess needs no call, and no branch on the unpredictable count.
+        let end = out.len() + count + usize::from(count > 0);
+        out.push((count as u8).wrapping_sub(1));
+        out.extend_from_slice(block);
+        return out.truncate(end);
+    }
+    for chunk in input[..count].chunks(LITERAL_MAX_BYTES) {
         out.push((chunk.len() - 1) as u8);
         out.extend_from_slice(chunk);
     }
 }
 
+#[inline(always)]
 fn push_copy(out: &mut Vec<u8>, distance: usize, length: usize) {
     let back = distance - 1;
     if length < LONG_COPY_BYTES {
-        out.push(((length - 2) << 5 | back >> 8) as u8);
+        out.extend_from_slice(&[((length - 2) << 5 | back >> 8) as u8, back as u8]);
     } else {
-        out.push((7 << 5 | back >> 8) as u8);
-        out.push((length - LONG_COPY_BYTES) as u8);
+        out.extend_from_slice(&[(7 << 5 | back >> 8) as u8, (length - LONG_COPY_BYTES) as u8, back as u8]);
     }
-    out.push(back as u8);
 }
 
 /// Compresses `input`, or returns `None` if that would save fewer than `saved_min` bytes.
 pub(super) fn compress(input: &[u8], saved_min: usize) -> Option<Vec<u8>> {
     let budget = input.len().checked_sub(saved_min)?;
-    let mut out = Vec::with_capacity(budget.min(input.len() / 2 + 16));
-    // Holds offset + 1, so that 0 means empty. Offsets beyond 32 bits are not recorded.
-    let mut seen = vec![0u32; 1 << TABLE_BITS];
-    let (mut at, mut literals_from) = (0, 0);
-    while at + COPY_MIN_BYTES <= input.len() {
-        let slot = &mut seen[place(&input[at..])];
-        let earlier = std::mem::replace(slot, u32::try_from(at + 1).unwrap_or(0)) as usize;
-        let limit = COPY_MAX_BYTES.min(input.len() - at);
-        let length = match earlier.checked_sub(1) {
-            Some(earlier) if at - earlier <= DISTANCE_MAX => common(input, earlier, at, limit),
-            _ => 0,
-        };
-        if length < COPY_MIN_BYTES {
-            at += 1;
-            // Stop early if the pending literals already exceed the budget.
-            if out.len() + (at - literals_from) > budget {
-                return None;
-            }
-            continue;
-        }
-        push_literals(&mut out, &input[literals_from..at]);
-        push_copy(&mut out, at + 1 - earlier, length);
-        let end = at + length;
+    let mut out = Vec::with_capacity(input.len() / 2 + 2 * LITERAL_MAX_BYTES);
+    let done = TABLE.with_borrow_mut(|table| push_copies(&mut out, input, table.begin(input.len())));
+    let rest = &input[done..];
+    (out.len() + rest.len() + rest.len().div_ceil(LITERAL_MAX_BYTES) <= budget).then(|| {
+        push_literals(&mut out, rest, rest.len());
+        out
+    })
+}
+
+/// Encodes `input` up to the end of its last copy, and returns that offset.
+fn push_copies(out: &mut Vec<u8>, input: &[u8], mut seen: Seen<'_>) -> usize {
+    // The table yields offset 0 for every new hash, so that offset needs no entry.
+    let (mut from, mut done) = (1, 0);
+    while let Some((earlier, at)) = seen.find_repeat(input, from) {
+        let length = common(&input[earlier..], &input[at..input.len().min(at + COPY_MAX_BYTES)]);
+        push_literals(out, &input[done..], at - done);
+        push_copy(out, at - earlier, length);
+        (from, done) = (at + length, at + length);
         // Index only the end of the match, which later input is most likely to repeat.
-        for inside in (end - 2).max(at + 1)..end {
-            if inside + COPY_MIN_BYTES <= input.len() {
-                seen[place(&input[inside..])] = u32::try_from(inside + 1).unwrap_or(0);
-            }
-        }
-        (at, literals_from) = (end, end);
+        let Some(&last) = input[done - 2..].first_chunk() else { break };
+        seen.replace(u32::from_le_bytes(last) & SEQUENCE_MASK, done - 2);
+        seen.replace(u32::from_le_bytes(last) >> 8, done - 1);
     }
-    push_literals(&mut out, &input[literals_from..]);
-    (out.len() <= budget).then_some(out)
+    done
 }
 
 /// Compresses `input`, or encodes it as literals if that would save nothing.
 pub(super) fn compress_or_copy(input: &[u8]) -> Vec<u8> {
     compress(input, 0).unwrap_or_else(|| {
         let mut out = Vec::new();
-        push_literals(&mut out, input);
+        push_literals(&mut out, input, input.len());
         out
     })
 }
@@ -166,6 +233,55 @@ mod tests {
             assert_eq!(decompress(&short, input.len()).expect("sound"), input);
         }
         assert!(compressed > 1000);
+    }
+
+    /// Defines the compressor's output, byte by byte.
+    fn compress_simply(input: &[u8]) -> Vec<u8> {
+        let place = |at: usize| {
+            let three = u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]);
+            (three.wrapping_mul(0x9e37_79b1) >> 19) as usize
+        };
+        let literals = |bytes: &[u8]| Vec::from_iter(bytes.chunks(32).map(|it| [&[it.len() as u8 - 1], it].concat()));
+        let (mut parts, mut seen, mut at, mut done) = (Vec::new(), vec![None; 8192], 0, 0);
+        while at + 3 <= input.len() {
+            let earlier = seen[place(at)].replace(at).filter(|earlier| at - earlier <= 8192);
+            let same = |from: usize| input[from..].iter().zip(&input[at..]).take(264).take_while(|(a, b)| a == b);
+            let Some((from, length @ 3..)) = earlier.map(|from| (from, same(from).count())) else {
+                at += 1;
+                continue;
+            };
+            let [high, low] = ((at - from - 1) as u16).to_be_bytes();
+            parts.extend(literals(&input[done..at]));
+            parts.push(match length {
+                ..9 => vec![(length as u8 - 2) << 5 | high, low],
+                _ => vec![0xe0 | high, (length - 9) as u8, low],
+            });
+            (at, done) = (at + length, at + length);
+            for inside in (at - 2..at).filter(|inside| inside + 3 <= input.len()) {
+                seen[place(inside)] = Some(inside);
+            }
+        }
+        parts.extend(literals(&input[done..]));
+        parts.concat()
+    }
+
+    #[test]
+    fn the_output_is_fixed_whatever_the_thread_compressed_before() {
+        let mut rng = Rng::new(8);
+        for round in 0..1500 {
+            let length = [rng.below(12), rng.below(400), 8188 + rng.below(8)][round % 2 + usize::from(round % 50 == 1)];
+            let alphabet = 1 + rng.below(if round % 3 == 0 { 150 } else { 5 });
+            let mut input = sample(&mut rng, length as usize, alphabet);
+            input.extend_from_within(..rng.below(length + 1) as usize);
+            if round % 100 == 0 {
+                TABLE.with_borrow_mut(|table| table.next_base = table.next_base.max(u32::MAX - 1000));
+            }
+            let expected = compress_simply(&input);
+            for saved_min in [0, 4] {
+                let fits = expected.len() + saved_min <= input.len();
+                assert_eq!(compress(&input, saved_min).as_ref(), fits.then_some(&expected), "round {round}");
+            }
+        }
     }
 
     #[test]

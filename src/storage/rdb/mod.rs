@@ -45,7 +45,7 @@ pub use save::SaveOptions;
 
 use input::{Input, Memory};
 
-use super::{EncodingSettings, Object};
+use super::{EncodingSettings, Object, ValueView};
 use crate::codec::DecodeError;
 use crate::level::Level;
 use crate::types::extension::Identity;
@@ -91,6 +91,13 @@ pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
 pub(crate) fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     let mut value = vec![0];
     value[0] = save::save(object, options, dialect, &mut value);
+    with_footer(value)
+}
+
+/// Like [`dump_for`], in any dialect, for a value that has not been copied.
+pub(crate) fn dump_view(view: &ValueView<'_>, options: SaveOptions<'_>) -> Vec<u8> {
+    let mut value = vec![0];
+    value[0] = save::save_view(view, options, &mut value);
     with_footer(value)
 }
 

@@ -43,6 +43,16 @@ impl<'o> Output<'o> {
         self.length(count as u64);
     }
 
+    /// Writes the items that `write` produces, preceded by their number, which it returns.
+    pub(super) fn counted(&mut self, write: impl FnOnce(&mut Self) -> usize) {
+        let start = self.bytes.len();
+        let count = write(self);
+        let end = self.bytes.len();
+        self.count(count);
+        let count_bytes = self.bytes.len() - end;
+        self.bytes[start..].rotate_right(count_bytes);
+    }
+
     /// Writes a string: as an integer if possible, else compressed if that is enabled and saves space, else verbatim.
     pub(super) fn string(&mut self, string: &[u8]) {
         if string.len() <= INTEGER_MAX_BYTES

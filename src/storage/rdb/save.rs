@@ -6,7 +6,10 @@ use super::kinds::*;
 use super::listpack::Writer;
 use super::output::Output;
 use super::{module, stream};
-use crate::storage::{EncodingSettings, Object};
+use crate::storage::lists::VisitElement;
+use crate::storage::value::VisitField;
+use crate::storage::zsets::VisitMember;
+use crate::storage::{EncodingSettings, Object, ValueView};
 use crate::types::number::{format_f64_17_digits, parse_i64};
 
 /// Size limit for a listpack, and for a single element in one.
@@ -47,19 +50,43 @@ pub(super) fn save(object: &Object, options: SaveOptions<'_>, dialect: Dialect, 
             out.string(string);
             STRING
         }
-        Object::List(elements) => {
-            save_list(elements, encoding.list_max_listpack_size, &mut out);
-            LIST_QUICKLIST_2
+        Object::List(elements) => save_list(&|visit| _ = elements.iter().all(|it| visit(it)), encoding, &mut out),
+        Object::Set(members) => {
+            save_set(members.len(), &|visit| _ = members.iter().all(|it| visit(it)), encoding, &mut out)
         }
-        Object::Set(members) => save_set(members, encoding, &mut out),
-        Object::Hash(pairs) => save_hash(pairs, encoding, &mut out),
+        Object::Hash(pairs) => {
+            save_hash(pairs.len(), &|visit| _ = pairs.iter().all(|it| visit(&it.0, &it.1)), encoding, &mut out)
+        }
         Object::ExpiringHash(fields) if dialect == Dialect::Valkey => expiring_hash::save_for_valkey(fields, &mut out),
         Object::ExpiringHash(fields) => expiring_hash::save(fields, &mut out),
-        Object::Zset(members) => save_zset(members, encoding, &mut out),
+        Object::Zset(members) => {
+            let walk = |reverse, visit: &mut VisitMember<'_>| {
+                let visit = |(member, score): &(Vec<u8>, f64)| visit(member, *score);
+                _ = if reverse { members.iter().rev().all(visit) } else { members.iter().all(visit) };
+            };
+            save_zset(members.len(), &walk, encoding, &mut out)
+        }
         Object::Stream(stream) => stream::save(stream, dialect, &mut out),
         Object::Extension(object) => {
             module::save(object, &mut out);
             MODULE
+        }
+    }
+}
+
+/// Like [`save`], with the same result, for a value that has not been copied.
+pub(super) fn save_view(view: &ValueView<'_>, options: SaveOptions<'_>, bytes: &mut Vec<u8>) -> u8 {
+    let (out, encoding) = (&mut Output::new(bytes, options.compress), options.encoding);
+    match view {
+        ValueView::String(string) => {
+            out.string(string);
+            STRING
+        }
+        ValueView::List(list) => save_list(&|visit| list.walk(0, false, visit), encoding, out),
+        ValueView::Set(set) => save_set(set.len() as usize, &|visit| set.for_each(visit), encoding, out),
+        ValueView::Hash(hash) => save_hash(hash.len() as usize, &|visit| hash.for_each(visit), encoding, out),
+        ValueView::Zset(zset) => {
+            save_zset(zset.len() as usize, &|reverse, visit| zset.walk(0..zset.len(), reverse, visit), encoding, out)
         }
     }
 }
@@ -75,74 +102,86 @@ fn node_limits(setting: i64) -> (usize, usize) {
     }
 }
 
-fn save_list(elements: &[Vec<u8>], setting: i64, out: &mut Output<'_>) {
-    let (entries_max, bytes_max) = node_limits(setting);
-    let mut nodes: Vec<(u64, std::borrow::Cow<'_, [u8]>)> = Vec::new();
-    let mut open = Writer::new();
-    let close = |open: &mut Writer, nodes: &mut Vec<_>| {
-        if !open.is_empty() {
-            nodes.push((NODE_PACKED, std::mem::replace(open, Writer::new()).finish().into()));
+fn save_list(walk: &dyn Fn(&mut VisitElement<'_>), encoding: &EncodingSettings, out: &mut Output<'_>) -> u8 {
+    let (entries_max, bytes_max) = node_limits(encoding.list_max_listpack_size);
+    // Returns the number of nodes written.
+    let close = |open: &mut Writer, out: &mut Output<'_>| {
+        if open.is_empty() {
+            return 0;
         }
+        out.length(NODE_PACKED);
+        out.string(&std::mem::replace(open, Writer::new()).finish());
+        1
     };
-    for element in elements {
-        let is_full = open.len() >= entries_max || open.size() + element.len() + ENTRY_OVERHEAD_BYTES > bytes_max;
-        if is_full {
-            close(&mut open, &mut nodes);
-        }
-        if element.len() >= LISTPACK_MAX_BYTES {
-            nodes.push((NODE_PLAIN, element.as_slice().into()));
-        } else {
-            open.push(element);
-        }
-    }
-    close(&mut open, &mut nodes);
-    out.count(nodes.len());
-    for (form, node) in nodes {
-        out.length(form);
-        out.string(&node);
-    }
+    out.counted(|out| {
+        let (mut open, mut nodes) = (Writer::new(), 0);
+        walk(&mut |element| {
+            if open.len() >= entries_max || open.size() + element.len() + ENTRY_OVERHEAD_BYTES > bytes_max {
+                nodes += close(&mut open, out);
+            }
+            if element.len() >= LISTPACK_MAX_BYTES {
+                out.length(NODE_PLAIN);
+                out.string(element);
+                nodes += 1;
+            } else {
+                open.push(element);
+            }
+            true
+        });
+        nodes + close(&mut open, out)
+    });
+    LIST_QUICKLIST_2
 }
 
-fn save_set(members: &[Vec<u8>], encoding: &EncodingSettings, out: &mut Output<'_>) -> u8 {
-    if members.len() <= encoding.set_max_intset_entries.min(INTSET_MAX_ENTRIES) {
-        let integers: Option<Vec<i64>> = members.iter().map(|member| parse_i64(member)).collect();
-        if let Some(mut integers) = integers {
+fn save_set(len: usize, walk: &dyn Fn(&mut VisitElement<'_>), encoding: &EncodingSettings, out: &mut Output<'_>) -> u8 {
+    if len <= encoding.set_max_intset_entries.min(INTSET_MAX_ENTRIES) {
+        let mut integers = Vec::new();
+        walk(&mut |member| parse_i64(member).inspect(|&number| integers.push(number)).is_some());
+        if integers.len() == len {
             integers.sort_unstable();
             out.string(&intset::encode(&integers));
             return SET_INTSET;
         }
     }
-    out.count(members.len());
-    members.iter().for_each(|member| out.string(member));
+    out.count(len);
+    walk(&mut |member| {
+        out.string(member);
+        true
+    });
     SET
 }
 
-/// Returns whether items of these lengths fit the listpack limits.
-fn is_packed(items: usize, mut lengths: impl Iterator<Item = usize>, (entries_max, value_max): (usize, usize)) -> bool {
+/// Returns a test of whether each further string, given its length, fits the limits of one listpack.
+fn listpack_limit(value_max: usize) -> impl FnMut(usize) -> bool {
     let mut total = 0;
-    items <= entries_max
-        && lengths.all(|length| {
-            total += length + ENTRY_OVERHEAD_BYTES;
-            length <= value_max && total < LISTPACK_MAX_BYTES
-        })
+    move |length| {
+        total += length + ENTRY_OVERHEAD_BYTES;
+        length <= value_max && total < LISTPACK_MAX_BYTES
+    }
 }
 
-fn save_hash(pairs: &[(Vec<u8>, Vec<u8>)], encoding: &EncodingSettings, out: &mut Output<'_>) -> u8 {
-    let lengths = pairs.iter().flat_map(|(field, value)| [field.len(), value.len()]);
-    if is_packed(pairs.len(), lengths, (encoding.hash_max_listpack_entries, encoding.hash_max_listpack_value)) {
-        let mut packed = Writer::new();
-        for (field, value) in pairs {
-            packed.push(field);
-            packed.push(value);
+fn save_hash(len: usize, walk: &dyn Fn(&mut VisitField<'_>), encoding: &EncodingSettings, out: &mut Output<'_>) -> u8 {
+    if len <= encoding.hash_max_listpack_entries {
+        let (mut packed, mut fits) = (Writer::new(), listpack_limit(encoding.hash_max_listpack_value));
+        walk(&mut |field, value| {
+            let is_packed = fits(field.len()) && fits(value.len());
+            if is_packed {
+                packed.push(field);
+                packed.push(value);
+            }
+            is_packed
+        });
+        if packed.len() == 2 * len {
+            out.string(&packed.finish());
+            return HASH_LISTPACK;
         }
-        out.string(&packed.finish());
-        return HASH_LISTPACK;
     }
-    out.count(pairs.len());
-    for (field, value) in pairs {
+    out.count(len);
+    walk(&mut |field, value| {
         out.string(field);
         out.string(value);
-    }
+        true
+    });
     HASH
 }
 
@@ -154,25 +193,37 @@ fn whole(score: f64) -> Option<i64> {
     is_whole.then_some(score as i64)
 }
 
-fn save_zset(members: &[(Vec<u8>, f64)], encoding: &EncodingSettings, out: &mut Output<'_>) -> u8 {
-    let lengths = members.iter().map(|(member, _)| member.len());
-    if is_packed(members.len(), lengths, (encoding.zset_max_listpack_entries, encoding.zset_max_listpack_value)) {
-        let mut packed = Writer::new();
-        for (member, score) in members {
-            packed.push(member);
-            match whole(*score) {
-                Some(number) => packed.push_int(number),
-                None => packed.push(format_f64_17_digits(*score).as_bytes()),
+/// `walk` visits the members in ascending order, or in descending order if its first argument is true.
+fn save_zset(
+    len: usize,
+    walk: &dyn Fn(bool, &mut VisitMember<'_>),
+    encoding: &EncodingSettings,
+    out: &mut Output<'_>,
+) -> u8 {
+    if len <= encoding.zset_max_listpack_entries {
+        let (mut packed, mut fits) = (Writer::new(), listpack_limit(encoding.zset_max_listpack_value));
+        walk(false, &mut |member, score| {
+            if !fits(member.len()) {
+                return false;
             }
+            packed.push(member);
+            match whole(score) {
+                Some(number) => packed.push_int(number),
+                None => packed.push(format_f64_17_digits(score).as_bytes()),
+            }
+            true
+        });
+        if packed.len() == 2 * len {
+            out.string(&packed.finish());
+            return ZSET_LISTPACK;
         }
-        out.string(&packed.finish());
-        return ZSET_LISTPACK;
     }
-    out.count(members.len());
+    out.count(len);
     // Descending order lets Redis insert each member at the front when it loads the value.
-    for (member, score) in members.iter().rev() {
+    walk(true, &mut |member, score| {
         out.string(member);
         out.raw(&score.to_le_bytes());
-    }
+        true
+    });
     ZSET_2
 }

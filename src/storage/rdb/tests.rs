@@ -1,5 +1,7 @@
 use super::*;
-use crate::storage::EncodingSettings;
+use crate::storage::hash::HashEngine;
+use crate::storage::{Address, EncodingSettings, Engine};
+use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
 fn dumped(object: &Object) -> Vec<u8> {
@@ -67,6 +69,20 @@ fn every_object_comes_back() {
 }
 
 #[test]
+fn a_view_is_encoded_like_its_copy() {
+    let (encoding, at, now) = (EncodingSettings::default(), Address::new(Db(0), b"key"), UnixMs(0));
+    let mut engine = HashEngine::new(encoding.clone());
+    for object in samples() {
+        engine.put_object(at, object, Some(UnixMs(9))).expect("stores");
+        let (copy, _) = engine.object(at, now).expect("reads").expect("exists");
+        let (view, expires_at) = engine.value_view(at, now).expect("has a view");
+        assert_eq!(expires_at, Some(UnixMs(9)));
+        assert_eq!(dump_view(&view, SaveOptions { encoding: &encoding, compress: true }), dumped(&copy));
+    }
+    assert!(engine.value_view(at, UnixMs(10)).is_none());
+}
+
+#[test]
 fn lists_follow_their_setting() {
     let object = Object::List(numbered("element", 1000));
     for list_max_listpack_size in [i64::MIN, -6, -5, -4, -3, -2, -1, 0, 1, 2, 100, i64::MAX] {
@@ -96,6 +112,27 @@ fn the_forms_are_those_that_redis_would_choose() {
 fn payloads_are_those_of_redis() {
     // The reply of redis-server 7.0.15 to DUMP after SET s 10.
     assert_eq!(dumped(&Object::String(text("10"))), b"\x00\xc0\n\n\x00n\x9fWE\x0e\xaec\xbb");
+}
+
+/// A logged script can store the reply of DUMP, so every release must produce the same bytes.
+#[test]
+fn payloads_are_those_of_earlier_releases() {
+    for (count, checksums) in [
+        (100, [0x98b3_0452_834f_6d45_u64, 0x7511_5852_c0f1_2388, 0x1264_7974_7d48_8eef, 0x3c87_01b8_e958_5c83]),
+        (3000, [0x92b9_b5c1_e9ab_4e29, 0xea0a_8ce6_89b9_e063, 0x2f3d_b3aa_32ab_5206, 0x1340_82cc_7220_3db4]),
+    ] {
+        let ids = || (0..count).map(|i: i64| i * 7919 % 5000 - 100);
+        let named = |prefix: &str, id: i64| format!("{prefix}{id}").into_bytes();
+        let objects = [
+            Object::List(ids().flat_map(|id| [named("", id.pow(3)), named("", id), named("e", id)]).collect()),
+            Object::Hash(ids().map(|id| (named("f", id), named("", id))).collect()),
+            Object::Set(ids().map(|id| named("", id)).collect()),
+            Object::Zset(ids().enumerate().map(|(rank, id)| (named("m", id), rank as f64 / 4.0)).collect()),
+        ];
+        for (object, checksum) in objects.iter().zip(checksums) {
+            assert!(dumped(object).ends_with(&checksum.to_le_bytes()), "{:?} of {count}", object.kind());
+        }
+    }
 }
 
 #[test]

@@ -50,6 +50,17 @@ fn signed_integers_are_strict() {
 }
 
 #[test]
+fn any_byte_but_a_digit_spoils_an_integer() {
+    for length in 2..=10 {
+        for (at, byte) in (1..length).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut text = b"9081726354"[..length].to_vec();
+            text[at] = byte;
+            assert_eq!(parse_i64(&text), String::from_utf8_lossy(&text).parse().ok(), "{text:?}");
+        }
+    }
+}
+
+#[test]
 fn unsigned_integers_are_less_strict() {
     for (text, value) in [
         ("0", 0),

@@ -6,7 +6,7 @@ use crate::codec::{Decode, Encode};
 use crate::shard::{Change, Feed, ShardImage};
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, SaveOptions};
-use crate::storage::stored::Stored;
+use crate::storage::stored::{Saved, Stored};
 
 #[derive(Clone, Copy, Encode, Decode)]
 pub(super) struct Format {
@@ -28,7 +28,7 @@ pub(super) fn write_values(
         let encoding = image.encoding().clone();
         let options = SaveOptions { encoding: &encoding, compress: format.compress };
         image.for_each_stored(&mut |db, key, expires_at, value| {
-            if let Stored::Whole(object) = &value
+            if let Saved::Stored(Stored::Whole(object)) = &value
                 && let Some((feed, identity)) = feed.filter(|_| format.is_for_replica).zip(rdb::unportable_type(object))
             {
                 feed.add(&Change::Skipped(rdb::describe_unportable(db, key, identity)));

@@ -11,8 +11,8 @@ use super::super::{
 };
 use super::{INDEX_FIELD, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_SELECT, VALKEY_MAGIC};
 use crate::codec::{Decode, Encode};
-use crate::storage::Object;
 use crate::storage::streams::StreamObject;
+use crate::storage::{Object, ValueView};
 use crate::types::{Db, UnixMs, text};
 pub(in crate::storage) use large::{Items, Outline};
 
@@ -186,12 +186,33 @@ impl<W: Write> FileWriter<W> {
         if let Object::Stream(stream) = object {
             self.note_stream(key, stream);
         }
+        let dialect = self.dialect;
+        self.value(key, expires_at, |bytes| save::save(object, options, dialect, bytes))
+    }
+
+    pub(in crate::storage) fn view(
+        &mut self,
+        key: &[u8],
+        expires_at: Option<UnixMs>,
+        view: &ValueView<'_>,
+        options: SaveOptions<'_>,
+    ) -> io::Result<()> {
+        self.value(key, expires_at, |bytes| save::save_view(view, options, bytes))
+    }
+
+    /// Writes a key. `save` appends the body of its value, and returns the type byte.
+    fn value(
+        &mut self,
+        key: &[u8],
+        expires_at: Option<UnixMs>,
+        save: impl FnOnce(&mut Vec<u8>) -> u8,
+    ) -> io::Result<()> {
         self.expiry(expires_at);
         // The type byte precedes the key, but is known only after the body has been encoded.
         let form_at = self.gathered.len();
         self.gathered.push(0);
         self.output().string(key);
-        self.gathered[form_at] = save::save(object, options, self.dialect, &mut self.gathered);
+        self.gathered[form_at] = save(&mut self.gathered);
         self.version = self.version.max(kinds::file_version(self.gathered[form_at]));
         self.flush_if_large()
     }
