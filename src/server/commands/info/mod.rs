@@ -121,31 +121,47 @@ impl Writer {
         if !self.text.is_empty() {
             self.text.push_str("\r\n");
         }
-        // Writing to a string cannot fail.
-        let _ = write!(self.text, "# {title}\r\n");
+        self.text.extend(["# ", title, "\r\n"]);
     }
 
     /// Writes one line, escaping control characters in the name and the value.
-    fn field(&mut self, name: impl Display, value: impl Display) {
-        self.line(format_args!("{name}:{value}"));
-    }
-
-    fn line(&mut self, line: Arguments<'_>) {
-        let start = self.text.len();
-        let _ = self.text.write_fmt(line);
-        // Few lines need escaping, and checking bytes is far cheaper than writing every piece through `one_line`.
-        if !self.text.as_bytes()[start..].iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~')) {
-            let line = self.text.split_off(start);
-            let _ = write!(self.text, "{}", one_line(line));
-        }
+    fn field(&mut self, name: impl Name, value: impl Display) {
+        name.push_to(&mut self.text);
+        self.text.push(':');
+        push_escaped(&mut self.text, &value);
         self.text.push_str("\r\n");
     }
 
     /// Writes 0 for each of these fields, which have no equivalent in kvorum.
-    fn zeros(&mut self, names: &[&str]) {
-        for name in names {
-            self.field(name, 0);
-        }
+    fn zeros(&mut self, names: &[&'static str]) {
+        self.text.extend(names.iter().flat_map(|&name| [name, ":0\r\n"]));
+    }
+}
+
+/// The name of a field. Most are constants, which need neither formatting nor escaping.
+trait Name {
+    fn push_to(self, text: &mut String);
+}
+
+impl Name for &'static str {
+    fn push_to(self, text: &mut String) {
+        text.push_str(self);
+    }
+}
+
+impl Name for Arguments<'_> {
+    fn push_to(self, text: &mut String) {
+        push_escaped(text, &self);
+    }
+}
+
+fn push_escaped(text: &mut String, value: &dyn Display) {
+    let start = text.len();
+    let _ = write!(text, "{value}");
+    // Few values need escaping, and checking bytes is far cheaper than writing every piece through `one_line`.
+    if !text.as_bytes()[start..].iter().all(|byte| matches!(byte, b' '..=b'~')) {
+        let plain = text.split_off(start);
+        let _ = write!(text, "{}", one_line(plain));
     }
 }
 
@@ -245,7 +261,7 @@ mod tests {
     fn a_field_stays_on_its_line() {
         let mut writer = Writer::default();
         writer.field("a", "é ~");
-        writer.field("b\n", "1\r\n# c");
+        writer.field(format_args!("b\n"), "1\r\n# c");
         writer.field("d", "\u{7f}");
         writer.field("e", "\u{2028}");
         assert_eq!(writer.text, "a:é ~\r\nb\\n:1\\r\\n# c\r\nd:\\u007f\r\ne:\\u2028\r\n");
