@@ -230,8 +230,8 @@ impl Shape {
             Self::Circle(radius) => Some(distance(center, point)).filter(|&distance| distance <= radius),
             Self::Rectangle { width, height } => {
                 let north = latitude_distance(point.latitude, center.latitude);
-                let east = distance(point, Point { longitude: center.longitude, latitude: point.latitude });
-                let inside = north <= height / 2.0 && east <= width / 2.0;
+                let east = || distance(point, Point { longitude: center.longitude, latitude: point.latitude });
+                let inside = north <= height / 2.0 && east() <= width / 2.0;
                 inside.then(|| distance(center, point))
             }
         }

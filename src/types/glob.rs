@@ -28,6 +28,8 @@ const SHORT_CLASS_BYTES: usize = 32;
 pub struct Pattern {
     /// The pattern, with consecutive stars collapsed into one.
     parts: Vec<u8>,
+    /// The numbers of bytes at the start and at the end of `parts` that match only themselves.
+    literal_ends: (usize, usize),
     matches_all: bool,
     nocase: bool,
     /// Keyed by the offset in `parts` after the `[`.
@@ -45,8 +47,11 @@ impl Pattern {
     pub fn new(pattern: &[u8], nocase: bool) -> Self {
         let mut parts = Vec::with_capacity(pattern.len());
         let mut long_classes = BTreeMap::new();
-        let mut rest = pattern;
+        let (mut rest, mut head, mut tail) = (pattern, 0, 0);
         while let [first, behind @ ..] = rest {
+            let is_literal = !nocase && !matches!(first, b'*' | b'?' | b'[' | b'\\');
+            head += usize::from(is_literal && head == parts.len());
+            tail = if is_literal { tail + 1 } else { 0 };
             let length = match first {
                 b'*' => {
                     parts.push(b'*');
@@ -67,7 +72,7 @@ impl Pattern {
             parts.extend_from_slice(&rest[..length]);
             rest = &rest[length..];
         }
-        Self { parts, matches_all: pattern == b"*", nocase, long_classes }
+        Self { parts, literal_ends: (head, tail), matches_all: pattern == b"*", nocase, long_classes }
     }
 
     pub fn matches(&self, text: &[u8]) -> bool {
@@ -78,8 +83,15 @@ impl Pattern {
         if text.is_empty() {
             return pattern.is_empty();
         }
-        let mut part = 0;
-        let mut at = 0;
+        // Most texts differ at one end. The ends are short, so a loop is cheaper than a call of `memcmp`.
+        let (head, tail) = self.literal_ends;
+        if text.len() < head.max(tail)
+            || pattern.iter().rev().zip(text.iter().rev()).take(tail).any(|(a, b)| a != b)
+            || pattern[..head].iter().zip(text).any(|(a, b)| a != b)
+        {
+            return false;
+        }
+        let (mut part, mut at) = (head, head);
         // Backtracking state: the pattern offset after the last star, and the text offset last tried for it.
         let mut retry: Option<(usize, usize)> = None;
         let mut stars = 0;
@@ -110,6 +122,7 @@ impl Pattern {
 
     /// Matches one byte against the non-star element at `part`. Returns the next element's offset, or `None` on a
     /// mismatch or at the end of the pattern.
+    #[inline]
     fn match_one(&self, part: usize, byte: u8) -> Option<usize> {
         let (literal, next) = match &self.parts[part..] {
             [] => return None,

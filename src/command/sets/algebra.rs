@@ -110,8 +110,11 @@ fn intersection(sets: &dyn Sets, mut named: Vec<Named<'_>>, limit: usize) -> Sto
 }
 
 fn union(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Gathered> {
-    let mut all = Gathered::with_capacity(named.iter().map(|set| set.members).max().unwrap_or(0));
-    for set in different(named) {
+    let named = different(named);
+    let sizes = named.iter().map(|set| set.members);
+    // Growing hashes every member again, so reserve for all, unless many sets could overlap and waste most of that.
+    let mut all = Gathered::with_capacity(sizes.clone().sum::<usize>().min(2 * sizes.max().unwrap_or(0)));
+    for set in named {
         if let Some(set) = sets.open(set.key)? {
             set.for_each(&mut |member| {
                 all.add(member);
