@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 use tokio::sync::Semaphore;
 
-use crate::clock::{self, processor_time};
+use crate::clock::{self, Tick, processor_time};
 use crate::command::error::CommandResult;
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, ReadContext, keys_of,
@@ -271,9 +271,9 @@ impl Host for Run<'_> {
         args: &[&[u8]],
         reply: &mut Reply<'_>,
     ) -> Result<CommandOutcome, Abort> {
-        let begun = self.occasion.is_counted().then(clock::instant);
+        let begun = self.occasion.is_counted().then(Tick::now);
         let outcome = (self.execute)(spec, db, args, reply);
-        self.command_ns = begun.map_or(0, |begun| begun.elapsed().as_nanos() as u64);
+        self.command_ns = begun.map_or(0, |begun| Tick::now().nanos_since(begun));
         outcome
     }
 
