@@ -193,6 +193,7 @@ soak: setup build ## queues, a cache, search and all engines, with a fault every
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), power losses (POWER_ROUNDS=100, as root) and the full disk
 	tests/crash/run --rounds $(CRASH_ROUNDS) --verbose $(ARGS)
 	tests/power/losses --rounds $(POWER_ROUNDS)
+	tests/power/losses --rounds $$((($(POWER_ROUNDS) + 2) / 3)) --policies always,changed --sync-ms 1
 	tests/power/hand_overs --all
 	tests/power/hand_overs --all --replicas 3
 	tests/crash/disk_full --fsync everysec
