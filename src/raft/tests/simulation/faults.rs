@@ -1,5 +1,7 @@
 //! Injects random faults into a simulation, and ends them.
 
+mod deposal;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use turmoil::Sim;
 use super::world::{Order, World, name};
 use super::{Members, chance, frozen};
 use crate::types::NodeId;
+use deposal::Deposal;
 
 /// The maximum extra latency, on top of `Faults::distance`, while the network is healthy.
 pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
@@ -38,6 +41,7 @@ pub(super) struct Faults {
     next: Duration,
     next_change: Duration,
     founder: Founder,
+    deposal: Deposal,
     /// Nodes whose replica has applied nothing yet.
     empty: BTreeSet<u64>,
     ends: Vec<(Duration, End)>,
@@ -50,7 +54,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    pub(super) fn new(nodes: u64, distance: Duration) -> Self {
+    pub(super) fn new(nodes: u64, distance: Duration, has_deposals: bool) -> Self {
         // Give the nodes time to form a group first.
         let next = Duration::from_millis(1500);
         Self {
@@ -59,6 +63,7 @@ impl Faults {
             next,
             next_change: Duration::from_millis(200),
             founder: Founder::Alone,
+            deposal: if has_deposals { Deposal::FIRST } else { Deposal::Never },
             empty: BTreeSet::new(),
             ends: Vec::new(),
             down: BTreeSet::new(),
@@ -88,6 +93,7 @@ impl Faults {
                 self.change_members(world);
             }
         }
+        self.step_deposal(sim, world);
     }
 
     /// Partitions a new replica from its leader when it has started to catch up and sees itself as a voter.
@@ -128,15 +134,16 @@ impl Faults {
             0 => world.tell(any(), Order::Empty),
             // A new replica may receive this snapshot after the membership in it has become obsolete.
             1 => (1..=self.nodes).for_each(|node| world.tell(node, Order::Snapshot)),
-            _ => {
-                let count = any() as usize;
-                let mut wanted = BTreeSet::new();
-                while wanted.len() < count {
-                    wanted.insert(any());
-                }
-                *world.wanted.lock() = wanted;
-            }
+            _ => self.want_voters(world, any()),
         }
+    }
+
+    fn want_voters(&self, world: &World, count: u64) {
+        let mut wanted = BTreeSet::new();
+        while wanted.len() < count as usize {
+            wanted.insert(chance::between(1, self.nodes + 1));
+        }
+        *world.wanted.lock() = wanted;
     }
 
     pub(super) fn end(&mut self, sim: &mut Sim<'_>) {

@@ -20,7 +20,7 @@ use crate::types::NodeId;
 pub(super) async fn reconcile(world: Arc<World>, id: u64, group: Arc<Group>) {
     loop {
         pause(20, 300).await;
-        if group.read_gate() {
+        if group.read_gate() && !world.is_controller_stalled(id) {
             // A failed step is retried in the next iteration.
             drop(step(&world, NodeId(id), &group).await);
         }
@@ -72,7 +72,9 @@ pub(super) async fn wait_to_come(world: &World, id: u64) -> Promise {
 pub(super) async fn wait_to_go(world: &World, id: u64) {
     loop {
         pause(20, if chance::one_in(8) { 5000 } else { 200 }).await;
-        if world.leading_group().is_some_and(|leader| !is_needed(world, &leader, id)) {
+        if !world.is_controller_stalled(id)
+            && world.leading_group().is_some_and(|leader| !is_needed(world, &leader, id))
+        {
             return;
         }
     }

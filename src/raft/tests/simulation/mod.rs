@@ -13,7 +13,8 @@
 //! leader and its lease.
 //!
 //! Reads use the lease, a read index, or a read index with the confirmation of a node that forwards them. When a node's
-//! links fail, its lease clock may freeze (`frozen`). One in six seeds stays at the last release's feature level.
+//! links fail, its lease clock may freeze (`frozen`). Some seeds also depose such leaders on purpose
+//! (`faults::deposal`). One in six seeds stays at the last release's feature level.
 //!
 //! The seed determines the faults, the network, the election timeouts and the order in which tasks wake (`chance`). So
 //! a failed run can be reproduced:
@@ -129,6 +130,11 @@ fn has_lulls(seed: u64) -> bool {
     matches!(seed % 5, 0 | 2)
 }
 
+/// Deposals displace other faults, so only some runs have them.
+fn has_deposals(seed: u64, members: Members) -> bool {
+    seed % (if members == Members::Changing { 2 } else { 8 }) == 1
+}
+
 /// Returns the minimum one-way message latency for a run.
 fn distance(seed: u64, members: Members) -> Duration {
     let is_distant = members == Members::Fixed && seed % 4 == 2;
@@ -151,7 +157,7 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
         let world = Arc::clone(&world);
         sim.host(world::name(id), move || node::live(Arc::clone(&world), id));
     }
-    let mut faults = Faults::new(nodes, distance);
+    let mut faults = Faults::new(nodes, distance, has_deposals(seed, members));
     let mut steps = 0;
     let mut step = |sim: &mut turmoil::Sim<'_>| {
         sim.step().map_err(|error| error.to_string())?;
@@ -289,8 +295,8 @@ fn simulate_seeds(members: Members, count: u64) {
 
 #[test]
 fn a_seed_gives_the_same_run_again() {
-    for members in [Members::Fixed, Members::Changing] {
-        let run = || simulate(4, members, Defect::None).expect("nothing is wrong");
+    for (seed, members) in [(4, Members::Fixed), (3, Members::Changing)] {
+        let run = || simulate(seed, members, Defect::None).expect("nothing is wrong");
         assert_eq!(run(), run());
     }
 }
@@ -316,6 +322,15 @@ fn reads_without_a_lease_are_found() {
 fn reads_without_a_confirmation_are_found() {
     let (seed, problem) = simulations_until_found(Members::Fixed, Defect::ReadsWithoutConfirmation);
     println!("found by seed {seed}: {problem}");
+    assert!(problem.contains("is stale") && !problem.contains("\"lease\""), "{problem}");
+}
+
+#[test]
+fn reads_without_a_confirmation_are_found_while_replicas_come_and_go() {
+    let seeds = (1..=20).filter(|seed| has_deposals(*seed, Members::Changing) && !has_lulls(*seed));
+    let mut problems =
+        seeds.filter_map(|seed| simulate(seed, Members::Changing, Defect::ReadsWithoutConfirmation).err());
+    let problem = problems.next().expect("a seed finds the defect");
     assert!(problem.contains("is stale") && !problem.contains("\"lease\""), "{problem}");
 }
 

@@ -40,6 +40,8 @@ pub(super) struct World {
     pub(super) live: Mutex<BTreeMap<u64, Live>>,
     pub(super) members: Members,
     pub(super) wanted: Mutex<BTreeSet<u64>>,
+    /// A node that neither changes the members nor deletes its replica, and until when.
+    pub(super) stalled_controller: Mutex<Option<(u64, Duration)>>,
     /// The nodes that have a replica, open or not.
     pub(super) replicas: Mutex<BTreeSet<u64>>,
     /// The number of replicas that were deleted or emptied.
@@ -91,6 +93,7 @@ impl World {
             live: Mutex::default(),
             members,
             wanted: founders.clone().into(),
+            stalled_controller: Mutex::default(),
             replicas: founders.into(),
             wipes: AtomicU64::new(0),
             known: Mutex::default(),
@@ -111,6 +114,10 @@ impl World {
     /// longer, because there may be no leader yet.
     pub(super) fn is_lull(&self) -> bool {
         self.has_lulls && now().as_millis().checked_sub(2500).is_some_and(|ms| ms % 6000 < 5000)
+    }
+
+    pub(super) fn is_controller_stalled(&self, id: u64) -> bool {
+        self.stalled_controller.lock().is_some_and(|(node, until)| node == id && now() < until)
     }
 
     pub(super) fn is_quiescent(&self) -> bool {
