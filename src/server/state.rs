@@ -143,7 +143,6 @@ pub struct Server {
     pub(crate) tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
-    pub(super) last_memory_sample: super::monitoring::memory_sample::LastSample,
     pub(super) audit: Arc<super::access::audit::Audit>,
     /// When this node lost contact with the leaders of all shards; `None` while it reaches one.
     pub(super) leaderless_since: parking_lot::Mutex<Option<std::time::Instant>>,
@@ -216,7 +215,6 @@ impl Server {
             driver: Driver::default(),
             overload: Arc::default(),
             compactor: Default::default(),
-            last_memory_sample: Default::default(),
             audit: Arc::default(),
             leaderless_since: None.into(),
             has_closed_for_restore: AtomicBool::new(false),

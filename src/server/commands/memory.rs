@@ -29,7 +29,6 @@ pub(super) fn memory(call: &mut Call<'_>) -> Executed {
         "MALLOC-STATS" => malloc_stats(call),
         "PURGE" => {
             process_memory::purge();
-            call.server.last_memory_sample.forget();
             call.server.compact();
             call.ok()
         }

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::server::Server;
 use crate::server::connection::clients::Client;
 use crate::server::monitoring::memory;
-use crate::server::monitoring::memory_sample::Sample;
 use crate::storage::EngineKind;
 use crate::types::Db;
 
@@ -41,6 +40,8 @@ impl MemoryReport {
     pub(super) fn take(server: &Server) -> Self {
         /// Read once, as in Redis.
         static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(memory::machine_total);
+        let allocator = server.sample_memory();
+        let used = allocator.allocated;
         let clients: u64 = server.clients.all().iter().map(|client| client_bytes(client)).sum();
         let log_queue = server.waiting_bytes();
         let mut databases = Vec::new();
@@ -52,10 +53,6 @@ impl MemoryReport {
         }
         let engines: Vec<(EngineKind, u64)> =
             server.engine_usage().into_iter().map(|(kind, _, usage)| (kind, usage.memory_bytes)).collect();
-        let counted_bytes = engines.iter().map(|(_, bytes)| bytes).sum::<u64>() + clients + log_queue;
-        let Sample { allocator, resident, .. } =
-            server.last_memory_sample.current(counted_bytes, || server.sample_memory());
-        let used = allocator.allocated;
         // Disk engines keep most of their caches outside the measured allocator, so only the hash engine counts.
         let dataset =
             engines.iter().find(|(kind, _)| *kind == EngineKind::Hash).map_or(0, |(_, bytes)| *bytes).min(used);
@@ -63,7 +60,7 @@ impl MemoryReport {
             used,
             peak: server.stats.peak_memory.load(Relaxed).max(used),
             startup: server.startup_memory,
-            resident,
+            resident: memory::resident_set(),
             allocator,
             machine: *MACHINE_BYTES,
             clients,

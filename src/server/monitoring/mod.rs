@@ -5,7 +5,6 @@ mod failures;
 pub(super) mod health;
 pub(crate) mod logging;
 pub(crate) mod memory;
-pub(super) mod memory_sample;
 pub(super) mod overload;
 mod problems;
 mod status;
