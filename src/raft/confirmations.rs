@@ -111,13 +111,14 @@ impl Member {
         };
         let calls: SmallVec<[_; 2]> = followers.into_iter().map(|node| (node, ask(NodeId(node)))).collect();
         let timeout = TIMEOUT_MIN + 2 * self.gate.acknowledged.round_trip();
+        let mut confirmed = Some(index);
         for (node, call) in calls {
             if self.confirmed_term(call.ok(), now + timeout).await != Some(term) {
                 self.reads.paused_until.lock().insert(node, Instant::now() + PAUSE_TIMEOUTS * timeout);
-                return None;
+                confirmed = None;
             }
         }
-        Some(index)
+        confirmed
     }
 
     /// Waits for a follower's response, and returns the term that it confirms.
