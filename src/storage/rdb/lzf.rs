@@ -12,7 +12,6 @@
 use std::cell::RefCell;
 
 const LITERAL_MAX_BYTES: usize = 32;
-const COPY_MIN_BYTES: usize = 3;
 const COPY_MAX_BYTES: usize = 264;
 /// Copies of at least this length use the long form.
 const LONG_COPY_BYTES: usize = 9;
