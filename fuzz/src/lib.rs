@@ -60,9 +60,44 @@ pub mod storage {
     pub use object::Object;
     pub use settings::EncodingSettings;
 
-    /// What [`kind`] is reached by.
+    /// What [`kind`] is reached by, and the RDB writer's visitors.
     mod value {
         pub use super::kind::Kind;
+        pub type VisitField<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
+    }
+
+    mod lists {
+        pub type VisitElement<'v> = dyn FnMut(&[u8]) -> bool + 'v;
+    }
+
+    mod zsets {
+        pub type VisitMember<'v> = dyn FnMut(&[u8], f64) -> bool + 'v;
+    }
+
+    /// Named by the RDB writer, for the values of the hash engine.
+    pub enum ValueView<'a> {
+        String(&'a [u8]),
+        Hash(NoCollection),
+        List(NoCollection),
+        Set(NoCollection),
+        Zset(NoCollection),
+    }
+
+    /// Stands for each collection of the hash engine. The fuzz targets have no engine.
+    pub enum NoCollection {}
+
+    impl NoCollection {
+        fn len(&self) -> u64 {
+            match *self {}
+        }
+
+        fn for_each(&self, _visit: impl Sized) {
+            match *self {}
+        }
+
+        fn walk(&self, _from: impl Sized, _reverse: bool, _visit: impl Sized) {
+            match *self {}
+        }
     }
 
     /// Named by the RDB writer, for the long strings of an engine.
