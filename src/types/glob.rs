@@ -320,10 +320,10 @@ mod tests {
 
     #[test]
     fn many_stars_are_cheap() {
-        let pattern = "a*".repeat(30_000) + "b";
+        let pattern = "a*".repeat(30_000) + "b*";
         let text = "a".repeat(60_000);
         assert!(!check(&pattern, &text));
-        assert!(!check(&("*?".repeat(50_000) + "b"), &text));
+        assert!(!check(&("*?".repeat(50_000) + "b*"), &text));
     }
 
     #[test]

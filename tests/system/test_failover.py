@@ -158,7 +158,7 @@ def test_a_slow_read_is_retried_only_once(three):
     assert node.call("HSCAN", "hash", 0, "MATCH", "b*") == [b"0", []]
     network.heal()
     # This one takes minutes, so it might be what brings the leaders down.
-    client = send(node, ("HSCAN", "hash", 0, "MATCH", "*" + "a" * 300_000 + "b"))
+    client = send(node, ("HSCAN", "hash", 0, "MATCH", "*" + "a" * 300_000 + "b*"))
     with ThreadPoolExecutor(1) as pool:
         reply = pool.submit(client.read)
         while not wait([reply], 2).done:
