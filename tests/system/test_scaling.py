@@ -2,7 +2,9 @@
 
 import itertools
 import os
+import re
 import shutil
+import subprocess
 import time
 
 import pytest
@@ -125,7 +127,7 @@ def test_one_node_relieves_full_memory(cluster, server, policy):
     if policy == "noeviction":
         assert made.nodes[3].call("DBSIZE") == before
     assert fill(made, numbers, lambda key: ("EVAL", script, 1, key)) > 1.15 * before
-    made.check_replicas()
+    made.check_replicas(120)
 
 
 def fill_share(made, share):
@@ -248,12 +250,13 @@ def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk):
     add_node(made, server, "--no-wait", directory=small_disk(mib))
     wait_until("the split has ended", has_split, 900)
     assert made.nodes[3].call("DBSIZE") == before
-    made.check_replicas()
+    made.check_replicas(300)
     wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)
 
 
 @pytest.mark.root
 @pytest.mark.heavy
+@pytest.mark.timeout(1500)
 def test_a_key_that_does_not_fit_leaves_the_reserve_alone(cluster, server, small_disk):
     made = on_small_disks(cluster, small_disk, "lsm", 300)
     with made.nodes[0].client() as client:
@@ -263,9 +266,16 @@ def test_a_key_that_does_not_fit_leaves_the_reserve_alone(cluster, server, small
         used = shutil.disk_usage(node.directory).used
         (node.directory / "other").write_bytes(bytes(max(0, (280 << 20) - used)))
     add_node(made, server, "--no-wait", directory=small_disk(300))
-    wait_until("the job says why", lambda: "MiB needed" in obstacle(made), 300)
+    # The key has 67 MiB, and needs three times that.
+    wait_until("the job says why", lambda: re.search(r"[2-9]\d\d\.\d MiB needed", obstacle(made)), 300)
     wait_until("writes are accepted", lambda: made.nodes[0].call("SET", "probe", 1), 120)
-    made.check_replicas()
+    made.check_replicas(120)
+    assert made.total("cluster", "cluster_migrated_bytes") < 1 << 20, "a part of the key was sent"
+    for node in made.nodes:
+        subprocess.run(["mount", "-o", "remount,size=1g", node.directory], check=True)
+    wait_until("the key has migrated", lambda: shards(made) == 4 and status(made.nodes[0])["settled"], 600)
+    assert made.total("cluster", "cluster_migrated_bytes") > 70_000_000
+    assert made.nodes[3].call("HLEN", "a") == 700
 
 
 @pytest.mark.heavy

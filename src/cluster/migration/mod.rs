@@ -3,8 +3,8 @@
 //! During its term, each shard's leader runs the jobs below. It keeps no state that a successor would need.
 //!
 //! - `source` migrates the slots that the ring assigns elsewhere. `reservation` limits each migration to the space on
-//!   the target's nodes, `pace` sizes the parts of the catch-up, and `settling` closes migrations, including those of
-//!   earlier leaders.
+//!   the target's nodes, with `measuring` where that is scarce. `pace` sizes the parts of the catch-up, and `settling`
+//!   closes migrations, including those of earlier leaders.
 //! - `claims` writes the shard's claims to the metadata.
 //! - `cleanup` declines stalled incoming migrations, and deletes the keys of leftover slots.
 //!
@@ -17,6 +17,7 @@ mod delays;
 mod durable;
 mod error;
 mod leader;
+mod measuring;
 mod messages;
 mod pace;
 mod reservation;

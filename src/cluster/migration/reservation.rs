@@ -21,6 +21,8 @@ use crate::raft::FsyncPolicy;
 use crate::runtime::{join_all, spawn_on};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
+/// Rows pass through the target's log into its engine, which needs as much space again to rewrite its files.
+pub(super) const ROW_COPIES: u64 = 3;
 /// The nodes' space is checked again once the bytes sent since the last check reach the smallest spare space divided by
 /// this.
 const CHECK_DIVISOR: u64 = 8;
@@ -46,7 +48,9 @@ pub(super) struct Reservation {
     ticket: u64,
     /// The nodes that have granted the reservation, or may have.
     holders: Vec<NodeId>,
-    space: Space,
+    pub(super) space: Space,
+    /// The least spare disk space that a holder has reported.
+    pub(super) spare_disk_bytes: u64,
     /// The engines' estimate of the slots' size.
     estimated_bytes: u64,
     sent_bytes: u64,
@@ -61,26 +65,38 @@ struct Prefix {
     needed: Space,
 }
 
-/// Returns every prefix of `slots`. The space needed is multiplied by `error_factor`.
-fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> {
-    // The data passes through the target's log. Hash data then goes into a snapshot. Rows go into the engine, which
-    // needs as much space again to rewrite its files.
+/// How the size of a migration's slots is known.
+#[derive(Clone, Copy)]
+pub(super) enum Sizing {
+    /// From the engines. The space needed is multiplied by this factor.
+    Estimated(u64),
+    /// The only slot was read, and has this many bytes.
+    Measured(u64),
+}
+
+/// Returns every prefix of `slots`.
+fn prefixes(leader: &Leader, slots: &SlotSet, sizing: Sizing) -> Vec<Prefix> {
+    let error_factor = if let Sizing::Estimated(factor) = sizing { factor } else { 1 };
+    // Hash data passes through the target's log into a snapshot.
     let hash_copies = if leader.node.log.policy() == FsyncPolicy::Memory { 0 } else { 2 };
     let (store, mut hash_bytes, mut all_bytes) = (leader.shard.replica(), 0, 0);
     let index_bytes = leader.shard.search.summary().bytes / store.owned().len().max(1) as u64;
     let prefix = |(index, last): (usize, Slot)| {
         let (memory_bytes, mut bytes) = (store.slot_memory_bytes(last), store.slot_usage(last).bytes);
-        // Sample the first slot. The estimate divides the engine's files among the remaining keys, so a source's only
-        // remaining slot would seem as large as all its former slots together. An overestimate of a later slot only
-        // shortens the migration, but one of the first slot blocks it.
-        if index == 0 && bytes > memory_bytes {
+        if let Sizing::Measured(measured) = sizing {
+            bytes = measured.max(memory_bytes);
+        } else if index == 0 && bytes > memory_bytes {
+            // Sample the first slot. The estimate divides the engine's files among the remaining keys, so a source's
+            // only remaining slot would seem as large as all its former slots together. An overestimate of a later slot
+            // only shortens the migration, but one of the first slot blocks it.
             let sampled = crate::runtime::block_in_place(|| store.sample_slot_row_bytes(last));
             bytes = sampled.map_or(bytes, |row_bytes| bytes.min(memory_bytes + row_bytes));
         }
         hash_bytes += memory_bytes + index_bytes;
         all_bytes += bytes + index_bytes;
         let (hash, rows) = (hash_bytes, all_bytes - hash_bytes);
-        let needed = Space { memory_bytes: memory_to_load(hash, rows), disk_bytes: hash_copies * hash + 3 * rows };
+        let needed =
+            Space { memory_bytes: memory_to_load(hash, rows), disk_bytes: hash_copies * hash + ROW_COPIES * rows };
         Prefix { last, estimated_bytes: all_bytes, needed: needed.scaled(error_factor, 1) }
     };
     slots.iter().enumerate().map(prefix).collect()
@@ -92,15 +108,16 @@ impl Reservation {
         leader: &Leader,
         state: &ClusterState,
         (target, slots): (ShardId, SlotSet),
-        error_factor: u64,
+        sizing: Sizing,
     ) -> Result<(Self, SlotSet), NoRoom> {
-        let (node, prefixes) = (&leader.node, prefixes(leader, &slots, error_factor));
+        let (node, prefixes) = (&leader.node, prefixes(leader, &slots, sizing));
         let mut reservation = Self {
             node: Arc::clone(node),
             target,
             ticket: clock::entropy(),
             holders: Vec::new(),
             space: prefixes.last().map(|all| all.needed).unwrap_or_default(),
+            spare_disk_bytes: u64::MAX,
             estimated_bytes: 0,
             sent_bytes: 0,
             next_check_bytes: CHECK_MAX_BYTES,
@@ -176,6 +193,7 @@ impl Reservation {
 
     fn note_spare(&mut self, spare: Space) {
         let disk_bytes = if self.space.disk_bytes > 0 { spare.disk_bytes } else { u64::MAX };
+        self.spare_disk_bytes = self.spare_disk_bytes.min(disk_bytes);
         let unchecked_bytes = spare.memory_bytes.min(disk_bytes) / CHECK_DIVISOR;
         self.next_check_bytes = self.next_check_bytes.min(self.sent_bytes + unchecked_bytes);
     }

@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::durable;
 use super::error::MigrationError;
 use super::leader::{Leader, Rounds};
+use super::measuring::Oversized;
 use super::messages::{Message, Reply};
 use super::pace::{Pace, Progress};
-use super::reservation::{NoRoom, Reservation};
+use super::reservation::{NoRoom, Reservation, Sizing};
 use super::settling::{close_when_claimed, settle};
 use super::target::send_to_leader;
 use crate::bus::Class;
@@ -29,7 +30,8 @@ use crate::shard::slots::{Answer, CopyEnded, Migration, SlotCopy, Step};
 use crate::types::{SLOT_COUNT, ShardId, SlotSet, UnixMs};
 
 pub(super) async fn migrate_forever(leader: &Leader) {
-    let mut driver = Driver { leader, slots_max: usize::from(SLOT_COUNT), error_factor: 1, last_target: ShardId(0) };
+    let (slots_max, oversized) = (usize::from(SLOT_COUNT), Oversized::default());
+    let mut driver = Driver { leader, slots_max, oversized, error_factor: 1, last_target: ShardId(0) };
     let mut rounds = Rounds::new(leader, "slot migration");
     loop {
         let state = rounds.begin().await;
@@ -44,6 +46,7 @@ pub(super) async fn migrate_forever(leader: &Leader) {
 struct Driver<'a> {
     leader: &'a Leader,
     slots_max: usize,
+    oversized: Oversized,
     /// The factor by which to multiply the slots' estimated size. The estimate can be too low, because compressed rows
     /// take more space in the target's log.
     error_factor: u64,
@@ -81,14 +84,15 @@ impl Driver<'_> {
         let state = node.current_state().await.map_err(MigrationError::from)?;
         let Some((target, slots)) = self.choose(&state) else { return Ok(false) };
         self.last_target = target;
-        let outcome = match Reservation::make(self.leader, &state, (target, slots), self.error_factor).await {
+        let outcome = match self.reserve(&state, target, slots).await {
+            Ok((_, slots)) if slots.is_empty() => return Ok(false),
             Ok((reservation, slots)) => self.attempt(target, slots, keyspaces, reservation).await,
             // Waiting for other migrations does not count as a failure.
-            Err(NoRoom::Busy) => {
+            Err(Failure::NoRoom(NoRoom::Busy)) => {
                 self.leader.clear_failure(target);
                 return Ok(false);
             }
-            Err(lack) => Err(lack.into()),
+            Err(failure) => Err(failure),
         };
         let stats = &node.factory.counters.migrations;
         match outcome {
@@ -103,6 +107,23 @@ impl Driver<'_> {
                 Err(RoundError::Attempt { target, failure })
             }
         }
+    }
+
+    /// Reserves space for a prefix of `slots`, and returns that prefix. If it is empty, the next round asks again.
+    async fn reserve(
+        &mut self,
+        state: &ClusterState,
+        target: ShardId,
+        slots: SlotSet,
+    ) -> Result<(Reservation, SlotSet), Failure> {
+        let shard = &self.leader.shard;
+        let (slots, sizing) = match self.oversized.first_of(shard, &slots).await? {
+            Some((slot, bytes)) => (SlotSet::range(slot, slot), Sizing::Measured(bytes)),
+            None => (slots, Sizing::Estimated(self.error_factor)),
+        };
+        let (reservation, slots) = Reservation::make(self.leader, state, (target, slots), sizing).await?;
+        let slots = self.oversized.fitting(shard, slots, &reservation).await?;
+        Ok((reservation, slots))
     }
 
     /// Migrates slots, and adjusts the size of the next attempt based on the outcome.

@@ -33,6 +33,13 @@ pub(crate) struct SlotCopy {
 }
 
 impl Shard {
+    /// Takes an image of some slots without capturing later writes. Blocks until the store is free. Returns `None` if
+    /// the shard is out of service.
+    pub(crate) fn slot_image(&self, slots: &SlotSet) -> StorageResult<Option<SlotImage>> {
+        let mut store = self.store.write();
+        (!self.lifecycle.is_out_of_service()).then(|| store.slot_image(slots)).transpose()
+    }
+
     /// Returns whether a batch should run as a transaction instead, because a write combines keys inside and outside
     /// the slots being copied. Executed here, it might force the copy to send the values whole.
     #[inline]
