@@ -55,15 +55,22 @@ class Mishaps(Faults):
         self.cluster.wait_healthy(lag=100)
         self.wait_served()
 
-    def replace_leader(self, is_heard):
-        """A leader hears nobody until its successor has acknowledged writes. Then clients read through it."""
+    def cut_off_leader(self, is_heard):
+        """Returns the node, or None if it had ceased to lead before the cut."""
         nodes = self.cluster.nodes
+        self.network.heal()
         ports = wait_until("a shard has a leader", lambda: sorted({port for *_, port in leader_ports(nodes[0]) if port}))
         index = [node.port for node in nodes].index(self.chance.choice(ports))
         inward = [(other, index) for other in range(len(nodes)) if other != index]
         self.network.cut(inward if is_heard else inward + [pair[::-1] for pair in inward])
-        self.wait_served(without=nodes[index])
-        self.outages.read_through(nodes[index])
+        with nodes[index].client() as client:
+            return nodes[index] if any("role=leader" in shard for shard in info(client, "shards").values()) else None
+
+    def replace_leader(self, is_heard):
+        """A leader hears nobody until its successor has acknowledged writes. Then clients read through it."""
+        leader = wait_until("a leader is cut off", lambda: self.cut_off_leader(is_heard))
+        self.wait_served(without=leader)
+        self.outages.read_through(leader)
         self.network.heal()
         self.wait_recovered()
 

@@ -64,8 +64,12 @@ def test_ordinary_round_finds_early_acknowledgements():
     play_with_lease("isolate", "--planted", "acknowledge")
 
 
+# A node gives a write up after 5 s, so it can resend one only if it has the CPU to rejoin its cluster sooner.
+RESEND = pytest.param("outage", "resend", marks=pytest.mark.quiet)
+
+
 @pytest.mark.heavy
-@pytest.mark.parametrize(("fault", "bug"), [("stall", "repeat"), ("long_stall", "no-fence"), ("outage", "resend")])
+@pytest.mark.parametrize(("fault", "bug"), [("stall", "repeat"), ("long_stall", "no-fence"), RESEND])
 @pytest.mark.usefixtures("debug_build")
 def test_stalls_find_repeated_and_late_writes(fault, bug):
     """The search ends with the first round that finds the bug. In one round, an election may hide it."""
