@@ -42,12 +42,17 @@ def used_memory(server: Server) -> int:
     return int(field_of(server, "memory", "used_memory") or 0)
 
 
+def data_bytes(server: Server) -> int:
+    """The disk space in use, without the reserve for a full disk, which grows with the files."""
+    return server.disk_bytes() - sum(path.stat().st_blocks * 512 for path in server.directory.glob("log/reserve.tmp"))
+
+
 def strings(bench: Bench, names: Sequence[str], keys: int) -> Table:
     """The servers rest at the same time, which changes nothing about their memory."""
     servers = {name: bench.standalone(name).servers[0] for name in names}
     time.sleep(1)
     empty = {name: server.resident_bytes() for name, server in servers.items()}
-    reserved = {name: server.disk_bytes() for name, server in servers.items()}
+    preallocated = {name: data_bytes(server) for name, server in servers.items()}
     for server in servers.values():
         fill_strings(Route(server.port, ""), keys)
     time.sleep(max(5, REST * bench.seconds))
@@ -56,7 +61,7 @@ def strings(bench: Bench, names: Sequence[str], keys: int) -> Table:
             RESIDENT: server.resident_bytes() / 1e6,
             EMPTY: empty[name] / 1e6,
             PER_KEY: (server.resident_bytes() - empty[name]) / keys,
-            "disk bytes per key": (server.disk_bytes() - reserved[name]) / keys,
+            "disk bytes per key": (data_bytes(server) - preallocated[name]) / keys,
         }
         for name, server in servers.items()
     }

@@ -12,6 +12,8 @@ pub(super) struct Mapping {
 
 // SAFETY: the mapping is owned like a `Box<[u8]>`, and belongs to no thread.
 unsafe impl Send for Mapping {}
+// SAFETY: a shared reference allows only reads.
+unsafe impl Sync for Mapping {}
 
 impl Mapping {
     pub(super) fn new(bytes: usize) -> Option<Self> {
@@ -28,6 +30,13 @@ impl Mapping {
         Some(Self { start: NonNull::new(start.cast())?, bytes })
     }
 
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
+        // SAFETY: as in `bytes_mut`.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.bytes) }
+    }
+
+    #[inline]
     pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: the range is mapped until `drop`, was zeroed by the kernel, and is reachable only through `self`.
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.bytes) }

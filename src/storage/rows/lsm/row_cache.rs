@@ -5,15 +5,17 @@
 //! last of those steps.
 //!
 //! ```text
-//! bucket := slot{8}       slot := tag: 16 bits | position of a record: 48 bits, in units of 8 bytes
+//! bucket := slot{8}       slot := tag: 16 bits | ring: 1 bit | position of a record: 47 bits, in units of 8 bytes
 //! record := owner: u64 | row key length: u16 | value length: u16 | value capacity: u16 | row key | value | padding
 //! ```
 //!
 //! Records are appended to a ring buffer, overwriting the oldest. Positions only grow, so a slot is valid while its
-//! position is within one ring length of the head, and eviction needs no work. A row has at most one valid slot.
+//! position is within one ring length of the head, and eviction needs no work. A row has at most one valid slot. A row
+//! that is read shortly before it would be overwritten is appended again, so a hot row stays.
 //!
 //! A record can also mark its row as absent. The write of a new key then need not repeat the search that its prefetch
-//! has just made.
+//! has just made. A new *mark* goes to a small ring of its own, because it is usually replaced at once, and would
+//! otherwise push out rows.
 //!
 //! Reads from a snapshot bypass the cache. Rows in a deleted range stay cached, so their keys must not be reused.
 
@@ -45,9 +47,20 @@ const SLOT_BYTES: usize = 8;
 const BUCKET_BYTES: usize = 64;
 /// The ratio of the ring's size to the total size of the buckets.
 const RING_PER_INDEX: usize = 8;
+/// The ring of marks takes the rings' size divided by this, but has room for the longest row key.
+const MARKS_DIVISOR: usize = 128;
+const MARKS_MIN_BYTES: usize = 1024;
+/// A row is appended again if it is read in the oldest part of its ring, which is the ring's size divided by this. The
+/// old copies take that much of the cache.
+const RENEWED_DIVISOR: usize = 32;
 /// Bytes of a record to prefetch: enough for its header, its row key and a small value.
 const PREFETCHED_BYTES: usize = 128;
-const POSITION_MASK: u64 = (1 << 48) - 1;
+const TAG_MASK: u64 = !0 << 48;
+const RING_SHIFT: u32 = 47;
+const POSITION_MASK: u64 = (1 << RING_SHIFT) - 1;
+/// The indexes of a stripe's rings.
+const MARKS: usize = 0;
+const ROWS: usize = 1;
 
 pub(super) type Value = SmallVec<[u8; 256]>;
 
@@ -75,7 +88,7 @@ impl RowCache {
     }
 
     pub(super) fn capacity_bytes(&self) -> usize {
-        self.sum(|stripe| stripe.index_bytes + stripe.ring_bytes)
+        self.sum(|stripe| stripe.memory.bytes().len())
     }
 
     /// Returns the memory used by records, plus their share of the buckets.
@@ -95,8 +108,15 @@ impl RowCache {
         let mut stripe = self.stripes.get(key.stripe())?.lock();
         let found = stripe.find(&key)?;
         let start = found.record + HEADER_BYTES + row.len();
-        let value = || Value::from_slice(&stripe.memory.bytes_mut()[start..start + found.value_bytes]);
-        Some((found.value_bytes != ABSENT).then(value))
+        if found.value_bytes == ABSENT {
+            return Some(None);
+        }
+        let value = Value::from_slice(&stripe.memory.bytes()[start..start + found.value_bytes]);
+        if stripe.rings[ROWS].is_due(place_of(read_u64(stripe.memory.bytes(), found.slot)).1) {
+            let record = stripe.append(&key, (found.slot, ROWS), value.len());
+            stripe.fill(record, &key, Some(&value));
+        }
+        Some(Some(value))
     }
 
     /// Prefetches the rows' buckets and then their records, so that the CPU cache misses overlap.
@@ -138,7 +158,7 @@ impl<'r> Key<'r> {
     }
 
     fn tag(&self) -> u64 {
-        self.hash & !POSITION_MASK
+        self.hash & TAG_MASK
     }
 }
 
@@ -149,16 +169,56 @@ struct Found {
     record: usize,
     value_bytes: usize,
     room_bytes: usize,
+    ring: usize,
 }
 
-/// One part of the cache. `memory` holds the buckets, followed by the ring.
+struct Ring {
+    /// The offset in the stripe's memory.
+    start: usize,
+    bytes: usize,
+    /// The position of the next record. It starts at twice the ring's size, so that a zeroed slot is invalid.
+    head: usize,
+}
+
+impl Ring {
+    fn new(start: usize, bytes: usize) -> Self {
+        Self { start, bytes, head: 2 * bytes }
+    }
+
+    fn offset(&self, position: usize) -> usize {
+        self.start + position % self.bytes
+    }
+
+    fn is_overwritten(&self, position: usize) -> bool {
+        position + self.bytes < self.head
+    }
+
+    /// Returns whether a record is about to be overwritten.
+    fn is_due(&self, position: usize) -> bool {
+        position + self.bytes - self.bytes / RENEWED_DIVISOR < self.head
+    }
+
+    /// Returns the position of a new record.
+    fn allocate(&mut self, bytes: usize) -> usize {
+        if self.head % self.bytes + bytes > self.bytes {
+            self.head = self.head.next_multiple_of(self.bytes);
+        }
+        self.head += bytes;
+        self.head - bytes
+    }
+}
+
+/// Returns the ring and the position that a slot refers to.
+fn place_of(entry: u64) -> (usize, usize) {
+    ((entry >> RING_SHIFT) as usize & 1, (entry & POSITION_MASK) as usize * ALIGN_BYTES)
+}
+
+/// One part of the cache. `memory` holds the buckets, followed by the rings.
 #[repr(align(64))]
 struct Stripe {
     memory: Mapping,
     index_bytes: usize,
-    ring_bytes: usize,
-    /// The position of the next record. It starts at twice the ring's size, so that a zeroed slot is invalid.
-    head: usize,
+    rings: [Ring; 2],
 }
 
 fn read_u64(bytes: &[u8], at: usize) -> u64 {
@@ -180,11 +240,14 @@ impl Stripe {
         }
         let index_bytes = bytes / (RING_PER_INDEX + 1) / BUCKET_BYTES * BUCKET_BYTES;
         let ring_bytes = index_bytes * RING_PER_INDEX;
-        Some(Self { memory: Mapping::new(index_bytes + ring_bytes)?, index_bytes, ring_bytes, head: 2 * ring_bytes })
+        let marks_bytes = (ring_bytes / MARKS_DIVISOR).max(MARKS_MIN_BYTES).next_multiple_of(ALIGN_BYTES);
+        let rings =
+            [Ring::new(index_bytes, marks_bytes), Ring::new(index_bytes + marks_bytes, ring_bytes - marks_bytes)];
+        Some(Self { memory: Mapping::new(index_bytes + ring_bytes)?, index_bytes, rings })
     }
 
     fn filled_bytes(&self) -> usize {
-        (self.head - 2 * self.ring_bytes).min(self.ring_bytes)
+        self.rings.iter().map(|ring| (ring.head - 2 * ring.bytes).min(ring.bytes)).sum()
     }
 
     /// Returns the offsets of the slots in a row's bucket.
@@ -204,9 +267,9 @@ impl Stripe {
     fn prefetch_record(&mut self, key: &Key<'_>) {
         let slots = self.slots(key);
         let memory = self.memory.bytes_mut();
-        if let Some(entry) = slots.map(|slot| read_u64(memory, slot)).find(|entry| entry & !POSITION_MASK == key.tag())
-        {
-            let record = &memory[self.index_bytes + (entry & POSITION_MASK) as usize * ALIGN_BYTES % self.ring_bytes..];
+        if let Some(entry) = slots.map(|slot| read_u64(memory, slot)).find(|entry| entry & TAG_MASK == key.tag()) {
+            let (ring, position) = place_of(entry);
+            let record = &memory[self.rings[ring].offset(position)..];
             prefetch(&record[..record.len().min(PREFETCHED_BYTES)]);
         }
     }
@@ -216,49 +279,55 @@ impl Stripe {
         let memory = self.memory.bytes_mut();
         for slot in slots {
             let entry = read_u64(memory, slot);
-            let position = (entry & POSITION_MASK) as usize * ALIGN_BYTES;
-            if entry & !POSITION_MASK != key.tag() || position + self.ring_bytes < self.head {
+            let (ring, position) = place_of(entry);
+            if entry & TAG_MASK != key.tag() || self.rings[ring].is_overwritten(position) {
                 continue;
             }
-            let record = self.index_bytes + position % self.ring_bytes;
+            let record = self.rings[ring].offset(position);
             let row = &memory[record + HEADER_BYTES..][..read_length(memory, record + 8)];
             if read_u64(memory, record) == key.owner.0 && row == key.row {
                 let (value_bytes, room_bytes) = (read_length(memory, record + 10), read_length(memory, record + 12));
-                return Some(Found { slot, record, value_bytes, room_bytes });
+                return Some(Found { slot, record, value_bytes, room_bytes, ring });
             }
         }
         None
     }
 
     fn set(&mut self, key: &Key<'_>, value: Option<&[u8]>) {
-        let (found, length, value) = (self.find(key), value.map_or(ABSENT, <[u8]>::len), value.unwrap_or_default());
-        if value.len() > VALUE_MAX_BYTES || key.row.len() > ROW_KEY_MAX_BYTES {
+        let (found, bytes) = (self.find(key), value.map_or(0, <[u8]>::len));
+        if bytes > VALUE_MAX_BYTES || key.row.len() > ROW_KEY_MAX_BYTES {
             if let Some(found) = found {
                 self.memory.bytes_mut()[found.slot..found.slot + SLOT_BYTES].fill(0);
             }
             return;
         }
+        let ring = if value.is_none() { MARKS } else { ROWS };
         let record = match found {
-            Some(found) if value.len() <= found.room_bytes => found.record,
-            Some(found) => self.append(key, found.slot, value.len()),
-            None => {
-                let slot = self.oldest_slot(key);
-                self.append(key, slot, value.len())
-            }
+            Some(found) if bytes <= found.room_bytes && (found.ring == ROWS || ring == MARKS) => found.record,
+            Some(found) => self.append(key, (found.slot, ring), bytes),
+            None => self.append(key, (self.slot_to_reuse(key), ring), bytes),
         };
+        self.fill(record, key, value);
+    }
+
+    fn fill(&mut self, record: usize, key: &Key<'_>, value: Option<&[u8]>) {
         let record = &mut self.memory.bytes_mut()[record..];
-        write_length(record, 10, length);
+        write_length(record, 10, value.map_or(ABSENT, <[u8]>::len));
+        let value = value.unwrap_or_default();
         record[HEADER_BYTES + key.row.len()..][..value.len()].copy_from_slice(value);
     }
 
-    fn oldest_slot(&mut self, key: &Key<'_>) -> usize {
-        let slots = self.slots(key);
-        let memory = self.memory.bytes_mut();
-        slots.min_by_key(|&slot| read_u64(memory, slot) & POSITION_MASK).expect("a bucket has slots")
+    /// Returns an invalid slot of a row's bucket, or else that of the oldest mark, or else that of the oldest row.
+    fn slot_to_reuse(&self, key: &Key<'_>) -> usize {
+        let worth = |&slot: &usize| {
+            let (ring, position) = place_of(read_u64(self.memory.bytes(), slot));
+            (!self.rings[ring].is_overwritten(position), ring, position)
+        };
+        self.slots(key).min_by_key(worth).expect("a bucket has slots")
     }
 
     /// Adds a record without its value, points the slot at it, and returns its offset.
-    fn append(&mut self, key: &Key<'_>, slot: usize, value_bytes: usize) -> usize {
+    fn append(&mut self, key: &Key<'_>, (slot, ring): (usize, usize), value_bytes: usize) -> usize {
         let wanted = if value_bytes <= EXACT_MAX_BYTES {
             value_bytes
         } else {
@@ -266,12 +335,9 @@ impl Stripe {
         };
         let before_value = HEADER_BYTES + key.row.len();
         let bytes = (before_value + wanted).next_multiple_of(ALIGN_BYTES);
-        if self.head % self.ring_bytes + bytes > self.ring_bytes {
-            self.head = self.head.next_multiple_of(self.ring_bytes);
-        }
-        let entry = key.tag() | ((self.head / ALIGN_BYTES) as u64 & POSITION_MASK);
-        let record = self.index_bytes + self.head % self.ring_bytes;
-        self.head += bytes;
+        let position = self.rings[ring].allocate(bytes);
+        let entry = key.tag() | (ring as u64) << RING_SHIFT | ((position / ALIGN_BYTES) as u64 & POSITION_MASK);
+        let record = self.rings[ring].offset(position);
         let memory = self.memory.bytes_mut();
         memory[slot..slot + SLOT_BYTES].copy_from_slice(&entry.to_ne_bytes());
         memory[record..record + 8].copy_from_slice(&key.owner.0.to_ne_bytes());
@@ -306,8 +372,36 @@ mod tests {
             model.insert((owner.0, row), value);
         }
         assert!((10_000..150_000).contains(&hits), "{hits} hits");
-        assert_eq!(cache.used_bytes(), cache.capacity_bytes());
+        assert!(cache.used_bytes() > cache.capacity_bytes() / 10 * 9 && cache.used_bytes() <= cache.capacity_bytes());
         assert!(cache.capacity_bytes() <= STRIPES * STRIPE_MIN_BYTES);
+    }
+
+    #[test]
+    fn marks_of_absent_rows_push_out_no_rows() {
+        let (cache, owner, value) = (RowCache::new(STRIPES * 4 * STRIPE_MIN_BYTES), Owner::unused(), [7; 150]);
+        // The rows take three quarters of their ring, and the marks would fill it as well.
+        let rows = || (0..15_000_u64).map(u64::to_be_bytes);
+        for row in rows() {
+            (0..8).for_each(|other| cache.set(owner, &[&row[..], &[other]].concat(), None));
+            cache.set(owner, &row, None);
+            assert_eq!(cache.get(owner, &row), Some(None));
+            cache.set(owner, &row, Some(&value));
+        }
+        let cached = rows().filter(|row| cache.get(owner, row).flatten().is_some()).count();
+        assert!(cached > 14_900, "{cached} rows");
+    }
+
+    #[test]
+    fn a_row_that_is_read_often_outlasts_a_flood_of_others() {
+        let (cache, owner) = (RowCache::new(STRIPES * STRIPE_MIN_BYTES), Owner::unused());
+        for row in [&b"hot"[..], b"cold"] {
+            cache.set(owner, row, Some(row));
+        }
+        for number in 0..30_000_u32 {
+            cache.set(owner, &number.to_be_bytes(), Some(&[7; 300]));
+            assert_eq!(cache.get(owner, b"hot").flatten().as_deref(), Some(&b"hot"[..]), "row {number}");
+        }
+        assert_eq!(cache.get(owner, b"cold"), None);
     }
 
     #[test]
