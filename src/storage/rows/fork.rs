@@ -15,7 +15,8 @@ use crate::storage::{Address, StorageResult};
 
 /// The first version that a fork allocates. No real engine reaches it.
 const FIRST_VERSION: u64 = 1 << 63;
-const NO_FLUSH: FlushLimits = FlushLimits { rows: usize::MAX, bytes: usize::MAX, backlog_bytes: usize::MAX };
+const NO_FLUSH: FlushLimits =
+    FlushLimits { rows: usize::MAX, bytes: usize::MAX, backlog_bytes: usize::MAX, scales: false };
 
 impl RowEngine {
     /// Returns an empty fork, into which `include` copies keys of this engine.

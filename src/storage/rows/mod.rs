@@ -147,6 +147,8 @@ struct FlushLimits {
     bytes: usize,
     /// How much the overlay may grow while the disk is full.
     backlog_bytes: usize,
+    /// Whether the batches of a `writer` grow with the machine.
+    scales: bool,
 }
 
 /// Tracks the rows that accumulate in the overlay while the disk is full.
@@ -161,14 +163,16 @@ struct Backlog {
 
 impl FlushLimits {
     fn with(self, options: &RowOptions) -> Self {
-        Self { rows: options.overlay_rows.unwrap_or(self.rows), ..self }
+        options.overlay_rows.map_or(self, |rows| Self { rows, scales: false, ..self })
     }
 }
 
 /// A memtable does not need large batches. A few hundred rows amortise the fixed cost of a write.
-const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
+const LSM_FLUSH: FlushLimits =
+    FlushLimits { rows: 256, bytes: 1 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES, scales: false };
 /// An LMDB commit rewrites the path to every page that it touches, so it should cover many rows.
-const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
+const BTREE_FLUSH: FlushLimits =
+    FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES, scales: true };
 /// Polling interval of a writer that waits for background flushes, compactions or commits.
 pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
 /// Approximate number of rows of deleted data that each commit sweeps.
@@ -409,11 +413,12 @@ impl RowEngine {
         {
             return Ok(());
         }
+        let written = self.overlay.share_frozen();
         let had_room = self.finish_batch()?;
         if !self.is_overlay_large() {
             return Ok(());
         }
-        if had_room && self.can_start_batch() { self.start_batch() } else { self.flush_overlay() }
+        if had_room && self.can_start_batch() { self.start_batch(written) } else { self.flush_overlay() }
     }
 
     /// Handles a full-disk error. Returns it unchanged, as a transient error, until the overlay has grown by more than

@@ -160,6 +160,10 @@ impl Overlay {
         frozen
     }
 
+    pub(super) fn share_frozen(&self) -> Option<Arc<Layer>> {
+        self.frozen.clone()
+    }
+
     /// Drops the frozen rows, once their batch is in the files.
     pub(super) fn forget_frozen(&mut self) {
         self.frozen = None;

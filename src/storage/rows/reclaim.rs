@@ -109,7 +109,7 @@ impl RowEngine {
         self.retry()?;
         match self.writer {
             _ if !self.has_waiting_rows() => Ok(()),
-            Some(_) => self.start_batch(),
+            Some(_) => self.start_batch(None),
             None => self.flush_overlay(),
         }
     }

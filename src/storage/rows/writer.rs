@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 
+use super::layer::Layer;
+use super::options::process_memory_bytes;
 use super::{FlushLimits, RowEngine};
 use crate::disk;
 use crate::storage::{StorageError, StorageResult, SyncJob};
@@ -22,6 +24,11 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 const ROWS_GROWTH_SHARED: usize = 8;
 /// During a batch, new rows may reach this multiple of the byte limit, and at least this multiple of the row limit.
 const GROWTH_MIN: usize = 2;
+/// Both limits are multiplied by up to this, because the more rows a commit has, the more of them share a page. Each
+/// step needs `SCALE_MEMORY_BYTES` of memory and `SCALE_ROOM_BYTES` of room for every B+ tree.
+const SCALE_MAX: u64 = 4;
+const SCALE_MEMORY_BYTES: u64 = 4 << 30;
+const SCALE_ROOM_BYTES: u64 = 1 << 30;
 /// The overlay's capacity is divided into this many parts. Once it is half full, writes pause once for each further
 /// part that fills, so that they slow down gradually instead of stalling for a whole commit.
 const ROOM_PARTS: usize = 256;
@@ -36,6 +43,10 @@ pub(super) fn count() -> usize {
     WRITERS.load(Relaxed).max(1)
 }
 
+fn scale(memory_bytes: u64, room_bytes: u64, trees: usize) -> usize {
+    ((memory_bytes / SCALE_MEMORY_BYTES).min(room_bytes / SCALE_ROOM_BYTES) / trees as u64).clamp(1, SCALE_MAX) as usize
+}
+
 /// A batch in flight.
 struct Batch {
     thread: JoinHandle<StorageResult<()>>,
@@ -44,6 +55,8 @@ struct Batch {
     /// The fill level, in `ROOM_PARTS`, up to which writes have already paused. Starts at half full.
     paused_parts: AtomicUsize,
     used_parts: usize,
+    /// Multiplies the limits on the rows that accumulate during this batch.
+    scale: usize,
 }
 
 /// Owns the thread of an engine's batch. Dropping it waits for the thread.
@@ -60,8 +73,8 @@ impl Writer {
         let Some(batch) = &mut self.0 else { return false };
         let rows_max = limits.rows * (ROWS_GROWTH_SHARED / count()).max(GROWTH_MIN);
         let parts = (rows * ROOM_PARTS / rows_max.max(1)).max(bytes * ROOM_PARTS / (limits.bytes * GROWTH_MIN));
-        batch.used_parts = parts;
-        parts < ROOM_PARTS && !batch.thread.is_finished()
+        batch.used_parts = parts / batch.scale;
+        batch.used_parts < ROOM_PARTS && !batch.thread.is_finished()
     }
 }
 
@@ -92,22 +105,31 @@ impl RowEngine {
             && !self.entry_open
             && self.backlog.is_none()
             && self.overlay.removed().is_empty()
-            && self.files.growth_bytes() >= ROOM_MIN_BYTES
-            && disk::free_bytes(&self.directory).is_none_or(|free| free >= ROOM_MIN_BYTES)
+            && self.room_bytes() >= ROOM_MIN_BYTES
+    }
+
+    /// Returns how much the file can grow, on the disk and in the map.
+    fn room_bytes(&self) -> u64 {
+        self.files.growth_bytes().min(disk::free_bytes(&self.directory).unwrap_or(u64::MAX))
     }
 
     /// Freezes the overlay and starts a thread to write it. Writes synchronously if the thread cannot be spawned.
-    pub(super) fn start_batch(&mut self) -> StorageResult<()> {
+    /// The thread also frees the `written` rows of the previous batch, which would keep the store locked for long.
+    pub(super) fn start_batch(&mut self, written: Option<Arc<Layer>>) -> StorageResult<()> {
         self.complete_batch();
         let (frozen, files) = (self.overlay.freeze(), Arc::clone(&self.files));
-        let spawned =
-            thread::Builder::new().name("kvorum-btree".to_owned()).spawn(move || files.write(frozen.rows(), &[]));
+        let spawned = thread::Builder::new().name("kvorum-btree".to_owned()).spawn(move || {
+            drop(written);
+            files.write(frozen.rows(), &[])
+        });
         let Ok(thread) = spawned else {
             self.overlay.thaw();
             return self.flush_overlay();
         };
+        let index = self.committed;
+        let scale = if self.flush.scales { scale(process_memory_bytes(), self.room_bytes(), count()) } else { 1 };
         let writer = self.writer.as_mut().expect("only an engine with a writer starts batches");
-        writer.0 = Some(Batch { thread, index: self.committed, paused_parts: (ROOM_PARTS / 2).into(), used_parts: 0 });
+        writer.0 = Some(Batch { thread, index, paused_parts: (ROOM_PARTS / 2).into(), used_parts: 0, scale });
         Ok(())
     }
 
@@ -131,7 +153,7 @@ impl RowEngine {
                 return Err(interrupted());
             }
             if had_room && self.can_start_batch() {
-                return self.start_batch().map(|()| None);
+                return self.start_batch(None).map(|()| None);
             }
             self.flush_overlay()?;
         }

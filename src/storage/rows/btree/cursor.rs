@@ -68,6 +68,9 @@ impl<'p> Cursor<'p> {
         }
         loop {
             let frame = self.last();
+            if frame.page.is_leaf {
+                frame.page.prefetch_nodes();
+            }
             let (at, is_equal) = frame.page.search(key)?;
             frame.at = at;
             if frame.page.is_leaf {

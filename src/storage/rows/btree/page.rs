@@ -14,11 +14,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::map::FileMap;
+use crate::storage::hash::cpu::prefetch;
 
 /// The file starts with this many meta pages.
 pub(super) const META_PAGES: u64 = 2;
 const HEADER_BYTES: usize = 16;
 const NODE_HEADER_BYTES: usize = 8;
+const PREFETCHED_NODES_MAX: usize = 48;
 const BRANCH_FLAG: u16 = 0x01;
 const LEAF_FLAG: u16 = 0x02;
 const OVERFLOW_FLAG: u16 = 0x04;
@@ -189,6 +191,15 @@ impl<'p> Page<'p> {
             return Err(self.fault("has an invalid node"));
         }
         Ok(Node { key: &bytes[key_at..data_at], data: &bytes[data_at..end], size, flags, offset })
+    }
+
+    /// Loads the starts of the nodes into the CPU cache together. A search of a cold page would miss them one by one.
+    #[inline]
+    pub(super) fn prefetch_nodes(&self) {
+        for index in (0..self.len).step_by(self.len.div_ceil(PREFETCHED_NODES_MAX)) {
+            let key_at = usize::from(u16_at(self.bytes, HEADER_BYTES + 2 * index)) + NODE_HEADER_BYTES;
+            self.bytes.get(key_at).into_iter().for_each(prefetch);
+        }
     }
 
     /// In a leaf, returns the index of the first node whose key is at least `key`, and whether it equals `key`. In a

@@ -197,3 +197,12 @@ fn a_filling_overlay_asks_for_a_bounded_number_of_pauses() {
     let pauses = (0..ROOM_PARTS).take_while(|_| engine.asks_for_pause()).count();
     assert!((ROOM_PARTS / 4..ROOM_PARTS / 3).contains(&pauses), "{pauses}");
 }
+
+#[test]
+fn batches_grow_only_with_memory_and_room_for_every_tree() {
+    for (memory_gib, room_gib, trees, expected) in
+        [(1, 99, 1, 1), (8, 99, 1, 2), (99, 99, 1, 4), (99, 3, 1, 3), (16, 99, 4, 1)]
+    {
+        assert_eq!(scale(memory_gib << 30, room_gib << 30, trees), expected, "{memory_gib} {room_gib} {trees}");
+    }
+}
