@@ -1,6 +1,7 @@
 //! The read path: the store's lock, the execution of reads, and batches that must wait for a barrier or the disk.
 
 pub(super) mod cold;
+mod disk_turns;
 mod leaving;
 mod look_ahead;
 pub(super) mod prefetch;

@@ -15,6 +15,7 @@ use std::sync::{Arc, mpsc};
 use tokio::sync::oneshot;
 
 use super::Reads;
+use super::disk_turns::DISK_TURNS;
 use crate::command::{find, for_each_look_up};
 use crate::disk;
 use crate::runtime::block_in_place;
@@ -172,10 +173,14 @@ impl Shard {
         let mut look_ups = LookUps::default();
         look_ups.add(Records::over(&batch.log));
         look_ups.add(Records::over(&batch.local));
+        let mut takes_turns = true;
         while !look_ups.is_done() {
             let probed = self.wait_for_read().await.map(|store| look_ups.probe(&store, &self.reads.credit));
             let Some(reads) = probed else { return };
             if !reads.is_empty() {
+                // A batch waits out a standstill only once.
+                let turn = if takes_turns { DISK_TURNS.take(reads.len()).await } else { None };
+                takes_turns = turn.is_some();
                 let (done, ended) = oneshot::channel::<()>();
                 self.reads.credit.start(reads, ROUND_LOOK_UPS_MAX, done);
                 let _ = ended.await;
