@@ -21,8 +21,12 @@ pub(crate) fn for_each_look_up<'a>(
         Group::SortedSet | Group::Geo => (reads_more, reads_more),
         _ => (false, false),
     };
-    let whole =
-        if reads_ends { ValuePart::Ends } else { named_byte(spec, args).map_or(ValuePart::Key, ValuePart::Byte) };
+    let whole = match named_byte(spec, args) {
+        _ if reads_ends => ValuePart::Ends,
+        Some(offset) => ValuePart::Byte(offset),
+        None if ignores_values(spec, args) => ValuePart::Attributes,
+        None => ValuePart::Key,
+    };
     for (index, _) in keys_of(spec, args).unwrap_or_default() {
         for &name in &members {
             visit(args[index], if is_ranked { ValuePart::RankedMember(name) } else { ValuePart::Member(name) });
@@ -30,6 +34,20 @@ pub(crate) fn for_each_look_up<'a>(
         if reads_ends || members.is_empty() {
             visit(args[index], whole);
         }
+    }
+}
+
+/// Returns whether a request needs only the existence, type and expiry of its keys.
+#[inline]
+fn ignores_values(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    let reads_value = |option: &&[u8]| {
+        option.eq_ignore_ascii_case(b"GET") || option.get(..2).is_some_and(|start| start.eq_ignore_ascii_case(b"IF"))
+    };
+    match spec.name {
+        "SET" => !args.iter().skip(3).any(reads_value),
+        "SETEX" | "PSETEX" | "SETNX" | "MSET" | "MSETNX" | "MSETEX" | "DEL" | "UNLINK" => true,
+        "EXISTS" | "TOUCH" | "TYPE" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME" => true,
+        _ => false,
     }
 }
 
@@ -76,6 +94,7 @@ mod tests {
         let (text, mut found) = (String::from_utf8_lossy, Vec::new());
         for_each_look_up(find(args[0]).unwrap(), &args, |key, part| {
             found.push(match part {
+                ValuePart::Attributes => format!("{}?", text(key)),
                 ValuePart::Key => text(key).into_owned(),
                 ValuePart::Member(name) => format!("{}.{}", text(key), text(name)),
                 ValuePart::RankedMember(name) => format!("{}#{}", text(key), text(name)),
@@ -89,8 +108,12 @@ mod tests {
     #[test]
     fn look_ups_follow_from_the_declarations() {
         for (request, expected) in [
-            ("MSET a 1 b 2", "a b"),
-            ("DEL a", "a"),
+            ("MSET a 1 b 2", "a? b?"),
+            ("DEL a", "a?"),
+            ("SET a get NX PX 5", "a?"),
+            ("SET a 1 NX get", "a"),
+            ("SET a 1 IFEQ 0", "a"),
+            ("EXPIRE a 1", "a"),
             ("SETBIT s 81 1", "s[10]"),
             ("BITFIELD s OVERFLOW SAT INCRBY u16 #5 1", "s[10]"),
             ("GETRANGE s 81 90", "s[81]"),

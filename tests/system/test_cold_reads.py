@@ -116,7 +116,9 @@ def test_clients_are_served_while_expired_keys_are_read_from_the_disk(server):
     node = server(SETTINGS | {"lsm-block-cache-bytes": "1mb"}, "lsm")
     with node.client(timeout_s=20) as client:
         client.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
-        client.pipeline([("SET", f"brief:{number:04}", NOISE, "PX", 1) for number in range(200)])
+        # Hashes, because the sweep of a string needs only the key directory.
+        for key in (f"brief:{number:04}" for number in range(200)):
+            client.pipeline([("HSET", key, "field", NOISE), ("PEXPIRE", key, 1)])
         # The later rows take their place in the caches.
         fill(node)
         client.pipeline([("SET", f"more:{number}", NOISE) for number in range(4000)])

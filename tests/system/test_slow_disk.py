@@ -6,7 +6,7 @@ import random
 
 import pytest
 from clusters import identity
-from harness import Client, wait_until
+from harness import Client, info, wait_until
 
 # The scrub would bring the files into memory.
 SETTINGS = {"enable-debug-command": "yes", "scrub-interval": 0}
@@ -48,6 +48,10 @@ def restart(nodes):
     for node in nodes:
         drop_from_page_cache(node)
         node.start()
+    for node in nodes:
+        with node.client() as client:
+            wait_until("no scan reads the files", lambda: info(client, "engines")["lsm_key_directories_missing"] == "0")
+        drop_from_page_cache(node)
 
 
 def read_from_disk(node, client):
@@ -80,7 +84,7 @@ def test_other_clients_are_served_during_a_read_from_the_disk(server, engine):
         ("key:0040", [("GET", "key:0040")], [NOISE]),
         ("key:0080", [("APPEND", "key:0080", "x")], [len(NOISE) + 1]),
         ("key:0120", [("EXISTS", "key:0100"), ("MGET", "absent", "key:0120")], [1, [None, NOISE]]),
-        ("key:0160", [("MULTI",), ("DEL", "key:0160"), ("EXEC",)], ["OK", "QUEUED", [1]]),
+        ("key:0160", [("MULTI",), ("PEXPIRE", "key:0160", 10**9), ("EXEC",)], ["OK", "QUEUED", [1]]),
         ("field:0202", [("HGET", "hash", "field:0202")], [NOISE]),
         ("member:0200", [("SREM", "set", NOISE[:300] + b"member:0200")], [1]),
         ("ranked:0200", [("ZRANK", "zset", NOISE[:300] + b"ranked:0200")], [200]),
@@ -123,10 +127,10 @@ def test_a_pause_waits_for_a_write_whose_rows_are_being_read(server):
     restart([node])
     with node.client() as slow, node.client() as other:
         read_from_disk(node, other)
-        send_and_hold(node, slow, "key:0080", ("SET", "key:0080", "late"))
+        send_and_hold(node, slow, "key:0080", ("APPEND", "key:0080", "x"))
         assert "still in flight" in str(other.pipeline([("CLIENT", "PAUSE", 60_000, "WRITE")])[0])
         node.call("DEBUG", "HOLD-READ", "OFF")
-        assert slow.read() == "OK"
+        assert slow.read() == len(NOISE) + 1
         assert wait_until("a complete pause", lambda: other.call("CLIENT", "PAUSE", 60_000, "WRITE")) == "OK"
 
 

@@ -1,8 +1,9 @@
-//! The server's side of persistence: RDB files, backups, disk space, and log retention and repair.
+//! The server's side of persistence: RDB files, backups, disk space, key directories, and log retention and repair.
 
 pub(super) mod backup_meta;
 pub(super) mod backups;
 pub(super) mod disk_space;
+pub(super) mod key_directories;
 pub(super) mod log_retention;
 mod lost_files;
 pub mod repair;

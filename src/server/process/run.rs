@@ -42,7 +42,7 @@ use crate::server::network::loading::LoadingGate;
 use crate::server::network::ports::{listen_on, listen_to_peers};
 use crate::server::network::tls::Tls;
 use crate::server::persistence::save::startup::InitialLoad;
-use crate::server::persistence::{log_retention, repair};
+use crate::server::persistence::{key_directories, log_retention, repair};
 use crate::server::state::{Data, Server};
 use crate::settings::descriptors;
 use crate::settings::{Setting, Settings};
@@ -118,6 +118,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let (server_ready, entrance) =
         LoadingGate::new(usize::try_from(settings.unsigned(Setting::Maxclients)).unwrap_or(usize::MAX));
     listeners.accept(&settings, &entrance, &tls)?;
+    crate::stats::address_space::sample(0);
+    key_directories::set_limit(&settings);
     let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
     let (server, alone) = signals.exit_on_signal_during(loading).await?;
     server.start_scripts(alone.as_ref());
@@ -126,6 +128,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         server.start_backups(configured, alone.clone());
     }
     runtime::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
+    runtime::spawn(key_directories::maintain(Arc::clone(&server)));
     runtime::spawn(log_retention::follow_snapshots(Arc::clone(&server), alone.clone()));
     runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
     runtime::spawn(crate::server::search::follow_forever(Arc::clone(&server)));

@@ -160,7 +160,7 @@ impl<'a> LookUps<'a> {
             if reads.last() != Some(&read) {
                 reads.push(read);
             }
-            part != ValuePart::Key && self.rounds < ROUNDS_MAX
+            !part.ends_at_key() && self.rounds < ROUNDS_MAX
         });
         reads
     }

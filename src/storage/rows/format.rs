@@ -343,6 +343,15 @@ pub(super) fn index_name<'r>(part: &'r [u8], value: &'r [u8]) -> &'r [u8] {
 
 // ---- keys ----
 
+/// The rows of the keys of all databases.
+pub(super) const KEY_ROWS: Range<&[u8]> = b"K"..b"L";
+
+/// Returns the database of a key's row, or `None` for any other row.
+#[inline]
+pub(super) fn physical_of_key(row: &[u8]) -> Option<Physical> {
+    Some(Physical(u32::from_be_bytes(*row.strip_prefix(KEY_ROWS.start)?.first_chunk()?)))
+}
+
 pub(super) fn key_row(order: KeyOrder, physical: Physical, slot: Slot, key: &[u8]) -> Vec<u8> {
     match order {
         KeyOrder::Slot => positioned_row(b'K', physical, slot, key),
@@ -551,6 +560,12 @@ pub(super) fn canonical_int(bytes: &[u8]) -> Option<i64> {
 
 // ---- expiry ----
 
+/// Returns whether a row belongs to an expiry index. Such rows are only scanned, and never looked up.
+#[inline]
+pub(super) fn is_of_expiry_index(row: &[u8]) -> bool {
+    matches!(row, [b'X' | b'Y', ..])
+}
+
 pub(super) fn expiry_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'X', EXPIRY_HEADER_BYTES);
     push_physical(&mut row, physical);
@@ -706,6 +721,9 @@ impl Garbage {
         }
     }
 }
+
+/// The garbage rows of all flushed databases.
+pub(super) const DATABASE_GARBAGE_ROWS: Range<&[u8]> = &[b'G', GARBAGE_DATABASE]..&[b'G', GARBAGE_DATABASE + 1];
 
 /// Greater than the key of every garbage row.
 pub(super) const GARBAGE_END: &[u8] = b"H";

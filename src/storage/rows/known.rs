@@ -33,6 +33,12 @@ impl Known {
         })
     }
 
+    /// Returns the attributes of a string that is stored in the row of its key.
+    pub(super) fn of_string(expires_at: Option<UnixMs>) -> Self {
+        let set_encoding = SetEncoding::Listpack;
+        Self { kind: Kind::String, expires_at, big: false, set_encoding, times: None, collection: None }
+    }
+
     pub(super) fn is_live(&self, now: UnixMs) -> bool {
         is_live(self.expires_at, now)
     }

@@ -15,6 +15,7 @@
 #[allow(unsafe_code, reason = "glibc's allocator has no safe interface")]
 mod c_heap;
 mod compactions;
+mod directory;
 mod gaps;
 mod geometry;
 #[allow(unsafe_code, reason = "memory that the allocator does not count; see the module")]
@@ -35,12 +36,14 @@ use std::time::Duration;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LogLevel, LruCacheOptions,
-    Options, WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
+    Options, ReadOptions, WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
 };
 
+pub(crate) use directory::limit_key_directories;
 pub(super) use view::walk_rows;
 
 use compactions::{Compactions, LAST_LEVEL};
+use directory::Directory;
 use geometry::{Geometry, LEVEL_0_TRIGGER};
 use quota::Quota;
 use row_cache::RowCache;
@@ -52,9 +55,10 @@ use super::dead_rows::DeadRows;
 use super::format::RowRange;
 use super::frozen::PinnedRows;
 use super::idle::IDLE_MIN_BYTES;
+use super::known::Known;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
-use super::store::{Demand, Fill, FrozenRows, OrderedStore, Rows, StoreView};
+use super::store::{Demand, Fill, FrozenRows, KeyCounts, OrderedStore, Rows, StoreView};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
@@ -172,6 +176,7 @@ pub(super) struct LsmStore {
     dead: DeadRanges,
     dead_rows: Arc<DeadRows>,
     shortcuts: ReadCaches,
+    directory: Directory,
     damage: DamageReport,
     quota: Arc<Quota>,
 }
@@ -186,6 +191,8 @@ impl LsmStore {
         let db = Arc::new(DB::open(&database_options, path)?);
         let compactions = Compactions::new(geometry);
         compactions.limit_threads(&db);
+        // Without a WAL, all rows of a newly opened database are in its files.
+        let directory = Directory::new(options.lsm_directory_secret, &directory::BUDGET, db.live_files()?.is_empty());
         shared.open.fetch_add(1, Ordering::Relaxed);
         Ok(Self {
             db,
@@ -198,6 +205,7 @@ impl LsmStore {
             dead: DeadRanges::default(),
             dead_rows: Arc::default(),
             shortcuts: ReadCaches::new(&shared.rows),
+            directory,
             damage: DamageReport::default(),
             quota,
         })
@@ -310,7 +318,12 @@ impl Drop for LsmStore {
 
 impl OrderedStore for LsmStore {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
-        Ok(Box::new(LsmView { db: &self.db, shortcuts: &self.shortcuts, damage: &self.damage }))
+        Ok(Box::new(LsmView {
+            db: &self.db,
+            shortcuts: &self.shortcuts,
+            directory: &self.directory,
+            damage: &self.damage,
+        }))
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
@@ -329,6 +342,7 @@ impl OrderedStore for LsmStore {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.shortcuts.write(rows, removed, || self.db.write_opt(batch, &options))?;
+        self.directory.note_written(rows, removed);
         self.dead_rows.note(rows, self.dead.note(&self.db, removed));
         self.ranges.fetch_add(removed.len() as u64, Ordering::Relaxed);
         Ok(())
@@ -385,7 +399,8 @@ impl OrderedStore for LsmStore {
     }
 
     fn demand(&self) -> Demand {
-        self.compactions.demand(&self.db)
+        let (directory_bytes, lacks_directory) = (self.directory.bytes() as u64, !self.directory.is_complete());
+        Demand { directory_bytes, lacks_directory, ..self.compactions.demand(&self.db) }
     }
 
     fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
@@ -394,6 +409,22 @@ impl OrderedStore for LsmStore {
 
     fn prefetch(&self, rows: &mut dyn Iterator<Item = Vec<u8>>) {
         self.shared.rows.prefetch(self.shortcuts.owner(), rows);
+    }
+
+    fn known(&self, row: &[u8]) -> Option<Option<Known>> {
+        self.directory.known(row)
+    }
+
+    fn review_directory(&self, counts: KeyCounts) -> bool {
+        self.directory.review(counts)
+    }
+
+    fn extend_directory(&self, counts: KeyCounts) -> StorageResult<bool> {
+        self.damage.watch(self.directory.scan(counts, &|range, visit| {
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            walk_rows(&self.db, options, (&range.start, &range.end), false, visit)
+        }))
     }
 
     fn removes_ranges_cheaply(&self) -> bool {
@@ -416,6 +447,7 @@ impl OrderedStore for LsmStore {
         let sharers = self.shared.open.load(Ordering::Relaxed).max(1);
         let memory = self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
+            + self.directory.bytes() as u64
             + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
         // Use the compression ratio of the deepest non-empty level, which has the most rows. An empty one reports -1.

@@ -9,7 +9,8 @@ use crate::limits::LSM_FILES_MAX;
 
 static PROCESS_MEMORY_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Sets the memory available to the process, from which large removals and B+ tree journals derive their limits.
+/// Sets the memory available to the process, from which large removals, key directories and B+ tree batches and
+/// journals derive their limits.
 pub(crate) fn set_process_memory(bytes: u64) {
     PROCESS_MEMORY_BYTES.store(bytes, Relaxed);
 }
@@ -48,6 +49,8 @@ pub struct RowOptions {
     pub lsm_write_buffer_bytes: usize,
     /// Maximum number of files that one RocksDB engine keeps open. Others are opened on demand.
     pub lsm_files_max: i32,
+    /// The random secret of the key directory's hash function. Without one, an LSM engine has no directory.
+    pub lsm_directory_secret: Option<[u64; 2]>,
     /// The address space that LMDB reserves for one engine, which is also the maximum file size. The reservation uses
     /// neither memory nor disk. If it fails, it is halved and retried.
     pub btree_map_bytes: usize,
@@ -69,6 +72,7 @@ impl Default for RowOptions {
             lsm_block_cache_bytes: 64 << 20,
             lsm_write_buffer_bytes: 96 << 20,
             lsm_files_max: LSM_FILES_MAX as i32,
+            lsm_directory_secret: cfg!(test).then_some([0; 2]),
             btree_map_bytes: 512 << 30,
             btree_readers: 1024,
             overlay_rows: None,

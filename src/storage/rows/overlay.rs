@@ -236,6 +236,9 @@ impl<'a> Merged<'a> {
         if let Some(Some(known)) = self.long_row(row) {
             return Ok(Some(known));
         }
+        if let Some(known) = self.store.known(row).filter(|_| self.overlay.get(row).is_none()) {
+            return interrupt::check().map(|()| known);
+        }
         self.get_with(row, |value| {
             let known = Known::of(&Meta::decode(value)?)?;
             // A collection's row can be long too, as with a long name. It is not cached, because reads need its body.

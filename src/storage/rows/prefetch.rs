@@ -1,8 +1,8 @@
 //! Finds the rows that a command would have to read from disk, so that they can be prefetched without the store's lock.
 //!
-//! A probe follows a lookup through the overlay and the caches, and stops at the first row that is in neither. Reading
-//! that row loads it into a cache. Commands never use the prefetched data directly, so errors are ignored: the
-//! command's own read reports them.
+//! A probe follows a lookup through the key directory, the overlay and the caches, and stops at the first row that is
+//! in none of them. Reading that row loads it into a cache. Commands never use the prefetched data directly, so errors
+//! are ignored: the command's own read reports them.
 
 use std::cell::Cell;
 use std::io;
@@ -31,6 +31,8 @@ const QUICK_ROWS_MAX_BYTES: usize = 256 << 10;
 /// The part of a value that a command reads, in addition to the key's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValuePart<'a> {
+    /// None: only the key's existence, type and expiry, which a key directory may know without the row.
+    Attributes,
     /// No particular part. Only the key's row is prefetched, although the command may read a whole paged string.
     Key,
     /// A field of a hash, a member of a set or sorted set, or an item of an extension type.
@@ -44,15 +46,26 @@ pub(crate) enum ValuePart<'a> {
     Byte(usize),
 }
 
-type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
+impl ValuePart<'_> {
+    /// Returns whether a prefetch reads no more than the key's row.
+    pub(crate) fn ends_at_key(self) -> bool {
+        matches!(self, Self::Attributes | Self::Key)
+    }
+}
 
-/// Gives [`RowRead`]s access to an engine's files. Dropping it waits for the running reads and turns later ones into
-/// no-ops, so that the files close and the directory can be reopened immediately.
+pub(super) type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
+
+/// Gives background reads access to an engine's files. Dropping it waits for the running reads and turns later ones
+/// into no-ops, so that the files close and the directory can be reopened immediately.
 pub(super) struct Readable(SharedFiles);
 
 impl Readable {
     pub(super) fn new(files: &Arc<dyn OrderedStore>) -> Self {
         Self(Arc::new(RwLock::new(Some(Arc::clone(files)))))
+    }
+
+    pub(super) fn share(&self) -> SharedFiles {
+        Arc::clone(&self.0)
     }
 }
 
@@ -142,7 +155,7 @@ impl Probe<'_> {
             };
             return self.get(pages.row_near(offset), |_| Ok(()));
         }
-        if part == ValuePart::Key || !meta.shape.is_collection() {
+        if part.ends_at_key() || !meta.shape.is_collection() {
             return Ok(());
         }
         let (version, _) = meta.collection()?;
@@ -194,13 +207,13 @@ impl RowEngine {
     /// Returns the first disk read that a lookup needs, if any. Further reads may be needed after it.
     pub(in crate::storage) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         let missing = self.probe(at, part)?.missing.take()?;
-        Some(RowRead { files: Arc::clone(&self.readable.0), missing })
+        Some(RowRead { files: self.readable.share(), missing })
     }
 
     /// Returns the disk reads that a sweep of expired keys needs.
     pub(in crate::storage) fn missing_due_rows(&self, now: UnixMs, limit: usize) -> impl Iterator<Item = RowRead> {
         let due = self.due_keys(now, limit).unwrap_or_default();
-        due.into_iter().filter_map(|(_, db, key)| self.missing_rows(Address::new(db, &key), ValuePart::Key))
+        due.into_iter().filter_map(|(_, db, key)| self.missing_rows(Address::new(db, &key), ValuePart::Attributes))
     }
 
     /// Returns whether the rows of a lookup are all in memory and small in total.
@@ -209,8 +222,12 @@ impl RowEngine {
             .is_none_or(|probe| probe.missing.take().is_none() && probe.bytes.get() <= QUICK_ROWS_MAX_BYTES)
     }
 
+    /// Returns `None` if the lookup reads no row of the files.
     fn probe(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<Probe<'_>> {
         let row = key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key);
+        if part == ValuePart::Attributes && self.files.known(&row).is_some() {
+            return None;
+        }
         let (view, (missing, bytes)) = (self.files.view().ok()?, Default::default());
         let probe = Probe { overlay: &self.overlay, heads: &self.heads, view, missing, bytes };
         let _ = probe.get(row, |value| probe.follow(&Meta::decode(value)?, part));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::format::RowRange;
+use super::known::Known;
 use super::options::RowOptions;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
@@ -14,7 +15,14 @@ pub(super) type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 /// Called with a row's key and value; returns whether to continue.
 pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 'v;
 
-/// The state and disk space needs of a store's flushes and compactions.
+/// The number of keys in all databases, and of those with an expiry.
+#[derive(Clone, Copy)]
+pub(super) struct KeyCounts {
+    pub(super) keys: u64,
+    pub(super) expires: u64,
+}
+
+/// The state and disk space needs of a store's background work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Demand {
     /// Total size of the files that compactions rewrite.
@@ -31,6 +39,9 @@ pub(crate) struct Demand {
     pub(crate) has_full_memtables: bool,
     /// Number of flushes and compactions that have failed since the files were opened.
     pub(crate) errors: u64,
+    pub(crate) directory_bytes: u64,
+    /// The key directory of an LSM tree is incomplete, or does not fit into memory.
+    pub(crate) lacks_directory: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +65,18 @@ pub(super) trait OrderedStore: Send + Sync {
     fn sync_job(&self) -> SyncJob;
     /// Loads the cached copies of rows into the CPU caches. Only a hint.
     fn prefetch(&self, _rows: &mut dyn Iterator<Item = Vec<u8>>) {}
+    /// Returns what a key's row says about the key, or `Some(None)` if it is absent, if that is known without the row.
+    fn known(&self, _row: &[u8]) -> Option<Option<Known>> {
+        None
+    }
+    /// Drops the key directory behind `known` if its memory is needed. Returns whether `extend_directory` has work.
+    fn review_directory(&self, _counts: KeyCounts) -> bool {
+        false
+    }
+    /// Adds some keys to the directory, and returns whether more remain. Runs concurrently with reads and writes.
+    fn extend_directory(&self, _counts: KeyCounts) -> StorageResult<bool> {
+        Ok(false)
+    }
     /// Returns whether deleting a range costs about as much as deleting one row.
     fn removes_ranges_cheaply(&self) -> bool;
     /// Takes a snapshot of all rows, to be read in chunks.

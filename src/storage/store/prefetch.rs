@@ -1,7 +1,7 @@
 //! Predicts which operations of the row engines would wait for the disk.
 
 use super::Store;
-use crate::storage::rows::{RowEngine, RowRead, ValuePart};
+use crate::storage::rows::{DirectoryScan, RowEngine, RowRead, ValuePart};
 use crate::storage::{Address, EngineKind};
 use crate::types::UnixMs;
 
@@ -20,6 +20,11 @@ impl Store {
     pub(crate) fn missing_due_rows(&self, now: UnixMs, limit: usize) -> Vec<RowRead> {
         let now = self.sweep_limit(now);
         self.lsm.iter().chain(&self.btree).flat_map(|engine| engine.missing_due_rows(now, limit)).collect()
+    }
+
+    /// Drops the LSM engine's key directory if its memory is needed, or returns the scan that completes it.
+    pub(crate) fn review_directory(&self) -> Option<DirectoryScan> {
+        self.lsm.as_ref()?.review_directory()
     }
 
     /// Returns whether a lookup needs no disk read, and its rows are small in total.

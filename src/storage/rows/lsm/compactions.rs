@@ -122,6 +122,7 @@ impl Compactions {
             backlog_bytes: property(db, properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             level_0_files: property(db, &properties::num_files_at_level(0)),
             errors: property(db, properties::BACKGROUND_ERRORS),
+            ..Demand::default()
         }
     }
 

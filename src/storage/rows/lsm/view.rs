@@ -1,15 +1,16 @@
-//! Reads from an LSM engine, sped up by the row cache and by skipping known runs of tombstones (`gaps`).
+//! Reads from an LSM engine, sped up by the row cache, the key directory and known runs of tombstones (`gaps`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier};
 
+use super::directory::Directory;
 use super::gaps::Gaps;
 use super::row_cache::{Owner, RowCache};
 use crate::fail_point;
 use crate::storage::rows::damage::DamageReport;
-use crate::storage::rows::format::{RowRange, after_row};
+use crate::storage::rows::format::{RowRange, after_row, is_of_expiry_index};
 use crate::storage::rows::store::{Rows, StoreView, VisitRow};
 use crate::storage::{StorageError, StorageResult};
 
@@ -47,6 +48,12 @@ impl ReadCaches {
         Owner(self.owner.load(Ordering::Acquire))
     }
 
+    fn cache(&self, owner: Owner, row: &[u8], value: Option<&[u8]>) {
+        if !is_of_expiry_index(row) {
+            self.rows.set(owner, row, value);
+        }
+    }
+
     /// Calls `note` unless a write has completed since the counter was `writes`.
     fn unless_written_since(&self, writes: u64, note: impl FnOnce()) {
         let _unchanged = self.writing.read();
@@ -75,7 +82,7 @@ impl ReadCaches {
         written?;
         let owner = self.owner();
         for (row, value) in rows {
-            self.rows.set(owner, row, value.as_deref());
+            self.cache(owner, row, value.as_deref());
             if value.is_some() {
                 gaps.written(row);
             } else {
@@ -97,6 +104,7 @@ fn memory_options() -> ReadOptions {
 pub(super) struct LsmView<'a> {
     pub(super) db: &'a DB,
     pub(super) shortcuts: &'a ReadCaches,
+    pub(super) directory: &'a Directory,
     pub(super) damage: &'a DamageReport,
 }
 
@@ -134,13 +142,16 @@ impl LsmView<'_> {
             value.as_deref().into_iter().for_each(found);
             return Ok(());
         }
+        if let Some(None) = self.directory.known(row) {
+            return Ok(());
+        }
         let writes = shortcuts.writes.load(Ordering::Acquire);
         let read = self.db.get_pinned_opt(row, if may_wait { &shortcuts.options } else { &shortcuts.memory_options });
         if may_wait {
             fail_point::reach_read(row);
         }
         let value = read?;
-        shortcuts.unless_written_since(writes, || shortcuts.rows.set(shortcuts.owner(), row, value.as_deref()));
+        shortcuts.unless_written_since(writes, || shortcuts.cache(shortcuts.owner(), row, value.as_deref()));
         value.as_deref().into_iter().for_each(found);
         Ok(())
     }
