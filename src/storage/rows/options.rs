@@ -9,8 +9,8 @@ use crate::limits::LSM_FILES_MAX;
 
 static PROCESS_MEMORY_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Sets the memory available to the process, from which large removals, key directories and B+ tree batches and
-/// journals derive their limits.
+/// Sets the memory available to the process, from which large removals and the B+ tree's batches and journals
+/// derive their limits.
 pub(crate) fn set_process_memory(bytes: u64) {
     PROCESS_MEMORY_BYTES.store(bytes, Relaxed);
 }

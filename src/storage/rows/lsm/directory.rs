@@ -49,7 +49,7 @@ const RACING_KEYS_MAX: usize = 1 << 16;
 const HEADROOM_DIVISOR: u64 = 4;
 const HEADROOM_MIN_BYTES: u64 = if cfg!(test) { 0 } else { 1 << 20 };
 
-/// What the directory keeps about an existing key.
+/// The stored attributes of an existing key.
 #[derive(Clone, Copy)]
 enum Entry {
     String,
@@ -135,7 +135,7 @@ type Place = (Physical, Fingerprint);
 /// Visits the rows of a range in the files.
 type Walk<'w> = dyn Fn(&RowRange, &mut VisitRow<'_>) -> StorageResult<()> + 'w;
 
-/// What one step of the scan has found.
+/// The findings of one step of the scan.
 struct Step {
     flushed: Vec<Physical>,
     keys: Vec<(Place, Entry)>,
