@@ -1,9 +1,9 @@
-/* A client for loopback: load PORT CLIENTS PIPELINE SECONDS KEYS ARRIVALS_PER_S < REQUESTS
+/* A client for loopback: load PORT CLIENTS PIPELINE SECONDS KEYS ARRIVALS_PER_S [SKEW] < REQUESTS
  *
  * REQUESTS are in RESP, each ended by a zero byte. The client draws from them at random, and replaces __rand_int__ with
  * a number below KEYS, as redis-benchmark does. If ARRIVALS_PER_S is 0, a connection sends its next pipeline as soon as
  * it has its replies. Otherwise pipelines arrive as a Poisson process, and their latency counts from their arrival,
- * even if all connections are busy then.
+ * even if all connections are busy then. With a SKEW above 1, a share p of the keys gets p^(1/SKEW) of the requests.
  *
  * Prints the number of requests, the seconds, and the p50 and p99 of a pipeline in ms. An error or a null as a reply
  * is a failure. loads.py compiles this file. */
@@ -48,6 +48,7 @@ struct connection {
 
 static struct request requests[REQUESTS_MAX];
 static size_t request_count, longest_request;
+static double skew = 1;
 
 static void *allocated(void *memory) {
     if (!memory) err(1, "allocating");
@@ -82,12 +83,17 @@ static struct connection *connect_to(int port, int epoll) {
     return connection;
 }
 
+/* The prime scatters the hot keys among the others. */
+static long next_key(long keys) {
+    return skew == 1 ? lrand48() % keys : (long)(pow(drand48(), skew) * keys) * 2654435761 % keys;
+}
+
 static void send_pipeline(struct connection *connection, long pipeline, long keys, char *buffer) {
     char *end = buffer;
     for (long count = 0; count < pipeline; count++) {
         struct request *request = &requests[lrand48() % request_count];
         if (request->placeholder)
-            for (long at = DIGITS - 1, key = lrand48() % keys; at >= 0; at--, key /= 10)
+            for (long at = DIGITS - 1, key = next_key(keys); at >= 0; at--, key /= 10)
                 request->placeholder[at] = '0' + key % 10;
         end = mempcpy(end, request->text, request->length);
     }
@@ -144,10 +150,12 @@ static int ascending(const void *left, const void *right) {
 }
 
 int main(int count, char **arguments) {
-    if (count != 7) errx(2, "usage: load PORT CLIENTS PIPELINE SECONDS KEYS ARRIVALS_PER_S < REQUESTS");
+    if (count != 7 && count != 8) errx(2, "usage: load PORT CLIENTS PIPELINE SECONDS KEYS ARRIVALS_PER_S [SKEW] < REQUESTS");
+    if (count == 8) skew = atof(arguments[7]);
     long clients = atol(arguments[2]), pipeline = atol(arguments[3]), keys = atol(arguments[5]);
     double seconds = atof(arguments[4]), arrivals_per_s = atof(arguments[6]);
-    if (clients < 1 || pipeline < 1 || keys < 1 || seconds <= 0 || arrivals_per_s < 0) errx(2, "a number is too small");
+    if (clients < 1 || pipeline < 1 || keys < 1 || seconds <= 0 || arrivals_per_s < 0 || skew < 1)
+        errx(2, "a number is too small");
     read_requests();
     /* Another run must draw other keys, which no cache holds yet. */
     srand48(now_s() * 1e6);

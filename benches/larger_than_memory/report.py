@@ -4,18 +4,25 @@ from pathlib import Path
 from statistics import median
 
 PEER = "kvrocks"
+BEFORE = "-before"
 PARTS = {
     "load": "load, in order, pipelines of 100",
-    "get": "GET, all keys alike",
-    "flood": "GET, redis-benchmark",
-    "flood-pipelined": "GET, redis-benchmark, pipeline 16",
+    "overwrite": "overwrite of every key, pipelines of 100",
+    "get": "GET",
     "keyrange": "100 keys in order, with values",
-    "set": "SET, all keys alike",
-    "overwrite": "SET, pipeline 16",
+    "set": "SET",
     "mixed": "nine GETs to a SET",
-    "ttl": "SET of new keys for 2 s, pipeline 16",
     "setbit": "SETBIT in 100 million bits, pipeline 16",
+    "flood-get": "flood of GET",
+    "flood-get-pipelined": "flood of GET, pipeline 16",
+    "flood-get-skewed": "flood of GET, pipeline 16, skewed",
+    "flood-set": "flood of SET",
+    "flood-set-pipelined": "flood of SET, pipeline 16",
+    "flood-set-skewed": "flood of SET, pipeline 16, skewed",
+    "flood-ttl": "flood of SET of new keys for 2 s, pipeline 16",
 }
+# These write each key once, however long that takes.
+WHOLE_PARTS = ("load", "overwrite")
 MIB = 1 << 20
 
 
@@ -61,21 +68,21 @@ def write(measured: dict, folder: Path):
     lines = [
         "# A data set larger than memory",
         "",
-        f"Written by `make bench-large` for build {measured['build']}, beside Kvrocks {measured['peer_version']}.",
+        f"Written by `make bench-large ARGS=\"{' '.join(measured['arguments'])}\"` for build {measured['build']}, beside Kvrocks {measured['peer_version']}.",
         "",
         f"Measured {machine['date']} on {machine['cores']} cores ({machine['cpu']}), Linux {machine['kernel']}. "
-        f"Values have {measured['value_bytes']} bytes and cannot be compressed. Memory of the server: {next(iter(first.values()))['limit']}. "
-        f"{options.clients} clients run on the same cores, choose keys at random over all, and check every reply. redis-benchmark has "
-        f"{measured['flood_clients']} connections. To as many processes the disk gave {measured['disk_reads']:,.0f} random reads of 4 KiB a second. "
+        f"Values cannot be compressed. Memory of the server: {next(iter(first.values()))['limit']}. "
+        f"{options.clients} clients run on the same cores, choose keys at random over all, and check every reply. A flood comes from a client in C with "
+        f"{measured['flood_clients']} connections; if it is skewed, a hundredth of the keys get 56 % of its requests. To as many processes the disk gave {measured['disk_reads']:,.0f} random reads of 4 KiB a second. "
         f"Before the run, the machine's load average was {measured['load']:.1f}.",
         "",
-        f"The load runs once. Other rates and latencies are medians of {options.rounds} rounds of {options.seconds:g} s, and a pipeline's latency "
+        f"The load runs once, and the overwrite {options.overwrites} times before the other parts. Other rates and latencies are medians of {options.rounds} rounds of {options.seconds:g} s, and a pipeline's latency "
         "is that of all its requests. CPU time and bytes are per request, and include the log and the compactions until the server is idle. "
         "The hot client reads one key that is in memory, at the same time. A range is KEYRANGE on `btree`, and SCAN with MGET on Kvrocks. "
         "Kvrocks does not sync its log, and leaves expired keys to later compactions. These settings are not the defaults:",
         "",
         *settings,
     ]
-    for keys, engines in measured["sizes"].items():
-        lines += ["", f"## {keys * measured['value_bytes'] / (1 << 30):g} GiB of values", "", *size_lines(engines)]
+    for (keys, value_bytes), engines in measured["sizes"].items():
+        lines += ["", f"## {keys * value_bytes / (1 << 30):.3g} GiB in values of {value_bytes:,} bytes", "", *size_lines(engines)]
     (folder / "RESULTS.md").write_text("\n".join(lines) + "\n")

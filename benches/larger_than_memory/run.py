@@ -1,18 +1,21 @@
 #!/usr/bin/env python3
 """Measures the disk engines beside Kvrocks with more data than memory, and writes RESULTS.md.
 
-    make bench-large                                          1 GiB and 10 GiB of values in 1 GiB of memory: about two hours
+    make bench-large                                          1 GiB and 10 GiB of values in 1 GiB of memory: some hours
     make bench-large ARGS="--quick"                           1 GiB in 256 MiB, and one round of short parts
     make bench-large ARGS="--engines kvrocks,btree --limit-mib 256 --times 8 --seconds 10"
+    make bench-large ARGS="--value-bytes 100,1024,16384 --before EARLIER_KVORUM"
 
 A server per engine runs in a control group with a memory limit, so that what it reads comes from the disk. Values
-of a kilobyte cannot be compressed and tell which key and which write they belong to: every reply is checked. Clients
-are processes that share the machine's cores with the server. They are too slow to find the highest rate of GET, so
-redis-benchmark does that. During every part, one more client reads a key that is in memory. A part's CPU time and written
+cannot be compressed and tell which key and which write they belong to: every reply is checked. Clients are processes
+that share the machine's cores with the server. They are too slow to find the highest rates, so the `flood` parts use a
+client in C, which checks only that a reply is no error or null. During every part, one more client reads a key that is in memory. A part's CPU time and written
 bytes include the compactions that follow it.
 """
 
 import argparse
+import functools
+import itertools
 import mmap
 import multiprocessing
 import os
@@ -30,24 +33,39 @@ sys.path[:0] = [str(HERE), str(HERE.parent), str(HERE.parent.parent / "scripts")
 import peers  # noqa: E402
 import report  # noqa: E402
 from builds import build_name  # noqa: E402
+from compare import loads  # noqa: E402
 from compare.contenders import Kvrocks  # noqa: E402
-from harness import Client, Disconnected, ReplyError, Server, info, machine, require  # noqa: E402
+from harness import Client, Disconnected, ReplyError, Server, machine  # noqa: E402
 from limit import MemoryLimit  # noqa: E402
 
 MIB = 1 << 20
 ENGINES = (report.PEER, "lsm", "btree")
+# The length of all values. `main` sets it before it forks the workers.
 VALUE_BYTES = 1024
 # Random bytes that values are cut from, far more than a compressor looks at together.
 NOISE = random.Random(1).randbytes(8 * MIB)
 LOAD_PIPELINE = 100
 RANGE_KEYS = 100
 PIPELINE = 16
-PIPELINED_PARTS = ("overwrite", "ttl", "setbit")
+PIPELINED_PARTS = ("setbit",)
 TTL_MS = 2000
 BITMAP_BITS = 100_000_000
-# Connections of redis-benchmark, and readers of the disk that it is compared with.
+# Connections of a flood, and readers of the disk that it is compared with.
 FLOOD_CLIENTS = 50
-FLOOD_PIPELINES = {"flood": 1, "flood-pipelined": 16}
+# A hundredth of the keys get 56% of the requests, and a tenth 75%.
+SKEW = 8
+# The command, the pipeline and the skew of each flood.
+FLOODS = {
+    "flood-get": ("get", 1, 1),
+    "flood-get-pipelined": ("get", PIPELINE, 1),
+    "flood-get-skewed": ("get", PIPELINE, SKEW),
+    "flood-set": ("set", 1, 1),
+    "flood-set-pipelined": ("set", PIPELINE, 1),
+    "flood-set-skewed": ("set", PIPELINE, SKEW),
+    "flood-ttl": ("ttl", PIPELINE, 1),
+}
+# A prime, whose multiples visit all keys in a scattered order.
+STRIDE = 2654435761
 HOT_PAUSE_S = 0.001
 
 
@@ -63,9 +81,19 @@ def value(number: int, write: int) -> bytes:
     return head + NOISE[at : at + VALUE_BYTES - len(head)]
 
 
+@functools.cache
+def noise_values(length: int) -> frozenset[bytes]:
+    """As many values as the client in C takes. It ends a request at a zero byte."""
+    return frozenset(NOISE[number * length :][:length].replace(b"\0", b"\1") for number in range(64))
+
+
+def flood_values() -> frozenset[bytes]:
+    return noise_values(VALUE_BYTES)
+
+
 def check(number: int, found):
     """Ends the run unless `found` is a value that was once written to the key."""
-    if found is None or found != value(number, int(found[13:21])):
+    if found is None or (found not in flood_values() and found != value(number, int(found[13:21]))):
         raise SystemExit(f"{key(number).decode()} holds {found if found is None else found[:40]}")
 
 
@@ -78,13 +106,23 @@ class Worker:
         self.client = Client(port, timeout_s=120)
         self.random = random.Random(place)
         self.written = {}
+        self.passes = 0
 
     def load(self) -> list:
         """Sets every key of this worker's share of the range, once; in order, as a bulk load comes."""
+        return self.set_all(1)
+
+    def overwrite(self) -> list:
+        """Writes every key again, with the same value, in an order that differs each time."""
+        self.passes += 1
+        return self.set_all(pow(STRIDE, self.passes, self.keys))
+
+    def set_all(self, stride: int) -> list:
         share = range(self.keys * self.place // self.workers, self.keys * (self.place + 1) // self.workers)
         latencies = []
         for begin in range(share.start, share.stop, LOAD_PIPELINE):
-            numbers, begun = range(begin, min(begin + LOAD_PIPELINE, share.stop)), time.perf_counter()
+            numbers = [number * stride % self.keys for number in range(begin, min(begin + LOAD_PIPELINE, share.stop))]
+            begun = time.perf_counter()
             self.pipeline([("SET", key(number), value(number, 0)) for number in numbers], "OK")
             latencies.append(time.perf_counter() - begun)
         return latencies
@@ -98,16 +136,6 @@ class Worker:
         number = self.random.randrange(self.keys // self.workers) * self.workers + self.place
         self.written[number] = self.written.get(number, 0) + 1
         return "SET", key(number), value(number, self.written[number])
-
-    def overwrite(self) -> list:
-        return self.timed(lambda: self.pipeline([self.next_write() for _ in range(PIPELINE)], "OK"))
-
-    def ttl(self) -> list:
-        def command():
-            number = self.random.randrange(10**12)
-            return "SET", b"ttl:%012d" % number, value(number, 0), "PX", TTL_MS
-
-        return self.timed(lambda: self.pipeline([command() for _ in range(PIPELINE)], "OK"))
 
     def setbit(self) -> list:
         def command():
@@ -266,22 +294,19 @@ class HotClient(threading.Thread):
         return sorted(self.latencies)
 
 
-def flood(server: Server, options: argparse.Namespace, pipeline: int) -> tuple[int, float]:
-    """Lets redis-benchmark read random keys. Returns the GETs of all clients, and the seconds."""
-    load = f"-t get -n 2000000000 -r {options.keys} -c {FLOOD_CLIENTS} -P {pipeline}"
-    command = ["redis-benchmark", "-p", str(server.port), *load.split()]
-    with server.client(timeout_s=120) as client:
-
-        def calls() -> int:
-            return int(info(client, "commandstats")["cmdstat_get"].split(",")[0].removeprefix("calls="))
-
-        before, begun = calls(), time.monotonic()
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-            try:
-                time.sleep(options.seconds)
-                return calls() - before, time.monotonic() - begun
-            finally:
-                process.kill()
+def flood(server: Server, options: argparse.Namespace, part: str) -> tuple[int, float, float]:
+    """Runs the client in C. Returns the requests, the seconds, and the p99 of a pipeline in ms."""
+    command, pipeline, skew = FLOODS[part]
+    keys = 10**9 if command == "ttl" else options.keys
+    requests = [Client.encode(("GET", "key:__rand_int__"))]
+    if command != "get":
+        name, expiry = ("ttl:__rand_int__", ("PX", TTL_MS)) if command == "ttl" else ("key:__rand_int__", ())
+        requests = [Client.encode(("SET", name, each, *expiry)) for each in flood_values()]
+    numbers = (server.port, FLOOD_CLIENTS, pipeline, options.seconds, keys, 0, skew)
+    line = [str(loads.program()), *map(str, numbers)]
+    done = subprocess.run(line, input=b"\0".join(requests), stdout=subprocess.PIPE, check=True, timeout=options.seconds + 300)
+    count, took, _, p99_ms = map(float, done.stdout.split())
+    return int(count), took, p99_ms
 
 
 def settle(server: Server, most_s: float = 600) -> float:
@@ -308,12 +333,11 @@ def spent(server: Server) -> dict:
 def one_round(server: Server, workers: Workers, options: argparse.Namespace, part: str) -> dict:
     hot, found = HotClient(server), {}
     hot.start()
-    if part in FLOOD_PIPELINES:
-        count, took = flood(server, options, FLOOD_PIPELINES[part])
-        count -= len(hot.latencies)
+    if part in FLOODS:
+        count, took, found["p99_ms"] = flood(server, options, part)
     else:
         latencies, took = workers.run(part)
-        count = options.keys if part == "load" else len(latencies) * (PIPELINE if part in PIPELINED_PARTS else 1)
+        count = options.keys if part in report.WHOLE_PARTS else len(latencies) * (PIPELINE if part in PIPELINED_PARTS else 1)
         found["p99_ms"] = latencies[len(latencies) * 99 // 100] * 1000
     hot_latencies = hot.finish()
     return found | {"count": count, "rate": count / took, "hot_p99_ms": hot_latencies[len(hot_latencies) * 99 // 100] * 1000}
@@ -322,8 +346,9 @@ def one_round(server: Server, workers: Workers, options: argparse.Namespace, par
 def measure(server: Server, workers: Workers, options: argparse.Namespace, part: str) -> dict:
     """One part: the medians of its rounds, and what the server spent on each request until it was idle again."""
     before = spent(server)
-    rounds = [one_round(server, workers, options, part) for _ in range(1 if part == "load" else options.rounds)]
-    if part == "ttl":
+    times = {"load": 1, "overwrite": options.overwrites}.get(part, options.rounds)
+    rounds = [one_round(server, workers, options, part) for _ in range(times)]
+    if part == "flood-ttl":
         time.sleep(TTL_MS / 1000)
     settle(server)
     count = sum(each.pop("count") for each in rounds)
@@ -375,7 +400,9 @@ def one_engine(engine: str, options, folder: Path) -> dict:
             server = Kvrocks(engine, folder / engine, changed, prefix=limit.prefix())
         else:
             changed = {"appendonly": "yes", "appendfsync": "everysec", **dict(options.set)}
-            server = Server("kvorum", folder / engine, changed, engine, prefix=limit.prefix())
+            server = Server("kvorum", folder / engine, changed, engine.removesuffix(report.BEFORE), prefix=limit.prefix())
+            if engine.endswith(report.BEFORE):
+                server.program = options.before
         options.engine = engine
         try:
             return {"limit": limit.describe(), "settings": changed, **run_engine(engine, options, server, limit)}
@@ -394,10 +421,13 @@ def run_engine(engine: str, options, server: Server, limit: MemoryLimit) -> dict
     workers = Workers(server.port, options)
     found = {"parts": {"load": measure(server, workers, options, "load")}}
     found["loaded_disk"] = stored_bytes(server)
-    for part in options.parts:
-        if part != "load" and (part, engine) != ("keyrange", "lsm"):
+    parts = [it for it in report.PARTS if it in options.parts and it != "load" and (it != "keyrange" or server.engine != "lsm")]
+    # The workers cannot verify the keys that a flood has written.
+    for part in [*(it for it in parts if it not in FLOODS), "verify", *(it for it in parts if it in FLOODS)]:
+        if part == "verify":
+            workers.run(part)
+        else:
             found["parts"][part] = measure(server, workers, options, part)
-    workers.run("verify")
     workers.close()
     watch.finish()
     found |= {
@@ -434,12 +464,16 @@ def restart(server: Server, options) -> float:
 
 
 def main() -> int:
+    global VALUE_BYTES
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--engines", type=lambda text: text.split(","), default=ENGINES)
     parser.add_argument("--limit-mib", type=int, default=1024, help="memory the server may use")
     parser.add_argument("--times", type=lambda text: [*map(float, text.split(","))], default=[1, 10], help="sizes, in limits")
+    parser.add_argument("--value-bytes", type=lambda text: [*map(int, text.split(","))], default=[1024])
+    parser.add_argument("--overwrites", type=int, default=2, help="of every key, before the other parts")
+    parser.add_argument("--before", help="an earlier kvorum, whose lsm is measured too")
     parser.add_argument("--seconds", type=float, default=30.0, help="length of each round")
-    parser.add_argument("--rounds", type=int, default=3, help="of each part but the load")
+    parser.add_argument("--rounds", type=int, default=3, help="of each timed part")
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--parts", type=lambda text: text.split(","), default=tuple(report.PARTS))
     parser.add_argument("--set", type=lambda text: text.split("=", 1), action="append", default=[], help="setting=value")
@@ -449,17 +483,16 @@ def main() -> int:
     if parser.parse_args().quick:
         parser.set_defaults(limit_mib=256, times=[4], seconds=4.0, rounds=1)
     options = parser.parse_args()
-    require("redis-benchmark")
     measured = {"load": os.getloadavg()[0], "sizes": {}}
     with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
         measured["disk_reads"] = disk_reads_a_second(Path(folder))
-    for times in options.times:
+    for VALUE_BYTES, times in itertools.product(options.value_bytes, options.times):
         options.keys = int(options.limit_mib * MIB * times) // VALUE_BYTES
-        for engine in options.engines:
+        for engine in [*options.engines, *(["lsm" + report.BEFORE] if options.before else [])]:
             with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
-                measured["sizes"].setdefault(options.keys, {})[engine] = one_engine(engine, options, Path(folder))
+                measured["sizes"].setdefault((options.keys, VALUE_BYTES), {})[engine] = one_engine(engine, options, Path(folder))
     if not options.no_report:
-        measured |= {"build": build_name(), "machine": machine(), "flood_clients": FLOOD_CLIENTS, "value_bytes": VALUE_BYTES}
+        measured |= {"build": build_name(), "machine": machine(), "flood_clients": FLOOD_CLIENTS, "arguments": sys.argv[1:]}
         measured |= {"options": options, "peer_version": peers.KVROCKS_VERSION}
         report.write(measured, HERE)
         print(f"written: {HERE / 'RESULTS.md'}")
