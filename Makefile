@@ -194,6 +194,7 @@ crash: setup build ## the long crash loop (CRASH_ROUNDS=50), power losses (POWER
 	tests/crash/run --rounds $(CRASH_ROUNDS) --verbose $(ARGS)
 	tests/power/losses --rounds $(POWER_ROUNDS)
 	tests/power/losses --rounds $$((($(POWER_ROUNDS) + 2) / 3)) --policies always,changed --sync-ms 1
+	tests/power/value_log --rounds $$((2 * $(POWER_ROUNDS)))
 	tests/power/hand_overs --all
 	tests/power/hand_overs --all --replicas 3
 	tests/crash/disk_full --fsync everysec

@@ -185,6 +185,11 @@ pub(crate) fn holds_read() -> bool {
     matches!(*HELD_READ.lock(), HeldRead::Held)
 }
 
+/// Returns whether `hold_read` has selected this row, whose read then needs a thread that can block.
+pub(crate) fn wants_read(row: &[u8]) -> bool {
+    WANTS_READ.load(Relaxed) && matches!(&*HELD_READ.lock(), HeldRead::Wanted(name) if row.ends_with(name))
+}
+
 /// Blocks if `hold_read` has selected this row. Called when an engine looks up a row in its files.
 #[inline]
 pub(crate) fn reach_read(row: &[u8]) {

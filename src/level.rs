@@ -114,6 +114,8 @@ impl Level {
     pub(crate) const PADDED_LOG: Self = Self(9);
     /// A transfer of subscriber counts has an end marker, and a starting node asks for the counts.
     pub(crate) const COUNTS_IN_PIECES: Self = Self(9);
+    /// The LSM engine's files may have a value log.
+    pub(crate) const VALUE_LOG: Self = Self(9);
 }
 
 impl Level {

@@ -67,5 +67,8 @@ pub mod storage;
 pub mod types;
 
 #[cfg(test)]
+#[path = "../tests/crash_image/mod.rs"]
+mod crash_image;
+#[cfg(test)]
 #[path = "../tests/own_process/mod.rs"]
 mod own_process;

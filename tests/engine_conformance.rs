@@ -37,7 +37,12 @@ struct Fixture {
 
 /// Rows are written every few entries, so that reads meet rows both in the files and in memory.
 fn options() -> RowOptions {
-    RowOptions { overlay_rows: Some(40), lsm_directory_secret: Some([1, 2]), ..RowOptions::default() }
+    RowOptions {
+        overlay_rows: Some(40),
+        lsm_directory_secret: Some([1, 2]),
+        lsm_logs_values: || true,
+        ..RowOptions::default()
+    }
 }
 
 fn fixtures() -> Vec<Fixture> {

@@ -8,13 +8,17 @@
 //!
 //! A read from an engine's files may block on the disk. `read_in_background` runs prefetches on a separate thread pool,
 //! so that they do not block the threads that serve clients. `thread_has_read` tells whether a thread's reads have
-//! missed the page cache.
+//! missed the page cache. A `DirectFile` is read without a thread and without that cache.
 //!
 //! A data directory may contain other people's files. `own_files` recognises the names that kvorum creates, and only
 //! those are deleted.
 
+#[allow(unsafe_code, reason = "Linux's asynchronous I/O has no safe interface; see the module")]
+mod direct;
 mod locked_file;
 pub(crate) mod own_files;
+#[allow(unsafe_code, reason = "system calls that rustix lacks")]
+mod page_cache;
 mod readers;
 mod reserve;
 pub(crate) mod text;
@@ -25,7 +29,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+pub(crate) use direct::{DirectFile, serve_direct_reads};
 pub(crate) use locked_file::LockedFile;
+pub(crate) use page_cache::{read_if_cached, start_writeback};
 pub(crate) use readers::read_in_background;
 pub(crate) use reserve::{Purpose, Reserve};
 pub(crate) use usage::thread_has_read;

@@ -127,6 +127,7 @@ pub(crate) use snapshot::image::ShardImage;
 pub(crate) use space::Space;
 pub(crate) use space::admission::Admission;
 pub use space::admission::Write;
+pub(crate) use space::cleaning::clean_values;
 pub(crate) use space::compaction::compact_memory;
 pub(crate) use space::eviction::{Candidate, Inquiry, Offer};
 pub(crate) use space::forecast::needs_memory_check;

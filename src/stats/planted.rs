@@ -57,6 +57,8 @@ bugs! {
     NoFence = "NO-FENCE",
     /// Writes are retried although their clients have disconnected.
     Resend = "RESEND",
+    /// The value log's cleaner deletes the files that it has replaced before the tree is flushed.
+    FreeValuesEarly = "FREE-VALUES-EARLY",
 }
 
 impl Bug {

@@ -36,7 +36,11 @@ impl Client {
     pub(crate) fn new(default: EngineKind, keyspaces: Vec<KeyspaceRule>) -> Self {
         let dir = tempfile::tempdir().expect("there is room for a directory");
         let rules = Arc::new(KeyspaceRules::new(default, keyspaces));
-        let rows = kvorum::storage::rows::RowOptions { lsm_directory_secret: Some([1, 2]), ..Default::default() };
+        let rows = kvorum::storage::rows::RowOptions {
+            lsm_directory_secret: Some([1, 2]),
+            lsm_logs_values: || true,
+            ..Default::default()
+        };
         let store = Store::open(dir.path(), rules, &EncodingSettings::default(), &rows).expect("the store opens");
         let shared = Shared {
             databases: 16,

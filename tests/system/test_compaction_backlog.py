@@ -18,7 +18,7 @@ def test_a_long_wait_for_flushes_is_a_problem(server):
     def write():
         with node.client(120) as client:
             while not ended.is_set():
-                client.call("SET", os.urandom(8), os.urandom(100_000))
+                client.call("HSET", os.urandom(8), "field", os.urandom(100_000))
 
     def engines():
         with node.client(120) as client:

@@ -34,7 +34,7 @@ def wait_compacted(node, disk):
 
     def files():
         node.call("BLPOP", "nothing", 1)
-        return set((disk / "data/shard-1/lsm").glob("*.sst"))
+        return {path for path in (disk / "data/shard-1/lsm").iterdir() if path.suffix in (".sst", ".values")}
 
     wait_until("the files have stopped changing", lambda: files() == files() == files())
 
@@ -72,7 +72,8 @@ def test_deleting_a_fifth_of_the_keys_restores_writes(small_disk, server, filler
 @pytest.mark.heavy
 def test_a_tree_without_room_for_its_compaction_answers_every_request(small_disk, server):
     """The files are written on a large disk, so the next compaction takes them all."""
-    node = server(SMALL_LOG | {"snapshot-log-bytes": "16mb"}, "lsm")
+    # At level 8, the values are in the tree.
+    node = server(SMALL_LOG | {"snapshot-log-bytes": "16mb", "max-feature-level": 8}, "lsm")
     values = write(node, range(2400))
     node.stop()
     disk = small_disk(210)

@@ -23,7 +23,8 @@ def fill(node, value):
 
 
 def test_commands_that_ignore_the_old_value_read_no_file(server):
-    node = server(SETTINGS | {"shards": 1, "lsm-block-cache-bytes": "1mb"}, "lsm")
+    # At level 8 there is no value log, whose cleaner would read files too.
+    node = server(SETTINGS | {"shards": 1, "lsm-block-cache-bytes": "1mb", "max-feature-level": 8}, "lsm")
     fill(node, VALUE)
     restart([node])
     cases = [

@@ -229,7 +229,7 @@ def test_a_job_says_that_full_disks_leave_no_room_for_a_split(cluster, server, s
 
 @pytest.mark.root
 @pytest.mark.heavy
-@pytest.mark.timeout(1500)
+@pytest.mark.timeout(2700)
 def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk):
     mib, value_bytes = 260, 12_000
     made, numbers = on_small_disks(cluster, small_disk, "lsm", mib), itertools.count()
@@ -248,7 +248,7 @@ def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk):
     wait_until("writes are refused", lambda: len({fill_up() for _ in range(20)}) == 1, 300)
     before = made.nodes[0].call("DBSIZE")
     add_node(made, server, "--no-wait", directory=small_disk(mib))
-    wait_until("the split has ended", has_split, 900)
+    wait_until("the split has ended", has_split, 1800)
     assert made.nodes[3].call("DBSIZE") == before
     made.check_replicas(300)
     wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)

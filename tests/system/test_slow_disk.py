@@ -34,7 +34,7 @@ def fill(node):
 
 def drop_from_page_cache(node):
     """Pages that the server has mapped stay."""
-    for path in filter(lambda path: path.suffix in (".sst", ".mdb"), node.directory.rglob("*")):
+    for path in filter(lambda path: path.suffix in (".sst", ".values", ".mdb"), node.directory.rglob("*")):
         with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -64,6 +64,8 @@ def read_from_disk(node, client):
     drop_from_page_cache(node)
     before = device_bytes()
     assert client.call("MGET", *LAST_KEYS) == [NOISE] * len(LAST_KEYS)
+    # The value log's cleaner may just have loaded those strings, to sample their file.
+    assert client.call("HGET", "hash", f"field:{ITEMS - 1:04}") == NOISE
     if device_bytes() == before:
         pytest.skip("the file system keeps its files in memory, or the kernel does not count reads")
 

@@ -82,7 +82,7 @@ def test_a_copy_that_met_a_full_disk_is_installed_when_there_is_room(cluster, qu
         node.call("DEBUG", "RELOAD")
     shutil.rmtree(rebuilt.directory / "shard-1")
     # The engine can be created, but cannot take the rows.
-    quota.impose("*.sst" if engine == "lsm" else "*/btree/*", 1 << 16, code)
+    quota.impose(f"*/{engine}/*", 1 << 16, code)
     start(rebuilt, quota)
     wait_until("the copy fails", lambda: re.search("(?i)no space|storage space|quota exceeded", rebuilt.log_tail()))
     quota.lift()

@@ -174,6 +174,7 @@ fn row_options(settings: &Settings, shards: usize) -> RowOptions {
         lsm_write_buffer_bytes: usize::try_from(buffer_bytes).unwrap_or(usize::MAX).max(LSM_WRITE_BUFFER_MIN_BYTES),
         lsm_files_max: i32::try_from(Descriptors::of(settings).lsm_files(shards)).unwrap_or(i32::MAX),
         lsm_directory_secret: Some([(); 2].map(|()| crate::clock::entropy())),
+        lsm_logs_values: || crate::level::Level::VALUE_LOG.is_in_force(),
         btree_map_bytes: usize::try_from(settings.unsigned(Setting::BtreeMapBytes).min(map_bytes_max))
             .unwrap_or(usize::MAX),
         durable: settings.is_durable(),

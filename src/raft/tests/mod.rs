@@ -5,8 +5,6 @@
 mod anew;
 mod confirmations;
 mod contract;
-#[path = "../../../tests/crash_image/mod.rs"]
-mod crash_image;
 mod direct;
 mod disk;
 mod elections;

@@ -1,8 +1,8 @@
 //! Tests of replicas restored from an older copy, and of `Screen`, which blocks peers until they are admitted.
 
 use super::anew::founded;
-use super::crash_image::copy_dir;
 use super::*;
+use crate::crash_image::copy_dir;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_copy_from_when_it_was_alone_does_not_elect_itself() {

@@ -3,9 +3,9 @@
 use super::super::tally::Standing;
 use super::super::types::{LeaderId, LogId, Vote};
 use super::super::wire;
-use super::crash_image::copy_dir;
 use super::*;
 use crate::bus::{BusError, Class, services};
+use crate::crash_image::copy_dir;
 
 /// Requests a node's vote on behalf of a candidate with a long log and a later term.
 pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Result<bool, BusError> {

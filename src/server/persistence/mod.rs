@@ -1,4 +1,4 @@
-//! The server's side of persistence: RDB files, backups, disk space, key directories, and log retention and repair.
+//! The server's side of persistence: RDB files, backups, disk space, key directories, value logs, and log retention and repair.
 
 pub(super) mod backup_meta;
 pub(super) mod backups;
@@ -10,3 +10,4 @@ pub mod repair;
 pub(super) mod restoring;
 pub(crate) mod save;
 pub(super) mod snapshot_flags;
+pub(super) mod value_logs;

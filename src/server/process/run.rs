@@ -42,7 +42,7 @@ use crate::server::network::loading::LoadingGate;
 use crate::server::network::ports::{listen_on, listen_to_peers};
 use crate::server::network::tls::Tls;
 use crate::server::persistence::save::startup::InitialLoad;
-use crate::server::persistence::{key_directories, log_retention, repair};
+use crate::server::persistence::{key_directories, log_retention, repair, value_logs};
 use crate::server::state::{Data, Server};
 use crate::settings::descriptors;
 use crate::settings::{Setting, Settings};
@@ -129,6 +129,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     runtime::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
     runtime::spawn(key_directories::maintain(Arc::clone(&server)));
+    runtime::spawn(value_logs::clean(Arc::clone(&server)));
+    runtime::spawn_queued(Box::pin(crate::disk::serve_direct_reads()));
     runtime::spawn(log_retention::follow_snapshots(Arc::clone(&server), alone.clone()));
     runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
     runtime::spawn(crate::server::search::follow_forever(Arc::clone(&server)));

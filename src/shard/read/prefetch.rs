@@ -1,8 +1,8 @@
 //! Reads rows from disk before their commands run, so that commands rarely wait for the disk with the store locked.
 //!
-//! A batch's lookups are probed under the read lock. Rows that are not in memory are then read in parallel by other
-//! threads, without any lock, while only that batch waits. The batch then runs as usual: a prefetch never changes a
-//! result.
+//! A batch's lookups are probed under the read lock. Rows that are not in memory are then read in parallel, without any
+//! lock, while only that batch waits: by asynchronous I/O where the engine offers that, and otherwise by other threads.
+//! The batch then runs as usual: a prefetch never changes a result.
 //!
 //! Probes cost time, and RocksDB cannot tell whether a block is in the page cache. So a shard prefetches only while it
 //! has *credit*. A read that really accesses the disk refills the credit. Probes, and reads that find their row in the
@@ -40,6 +40,8 @@ const ROUND_LOOK_UPS_MAX: usize = 128;
 const ROUNDS_MAX: usize = 8;
 /// Maximum number of lookups prefetched for one batch or entry.
 const LOOK_UPS_MAX: usize = 1 << 16;
+/// A batch reads at most this much past the page cache, because the rows must stay in a smaller cache until it runs.
+const DIRECT_MAX_BYTES: u64 = 1 << 20;
 /// The number of threads that read for one expiry sweep. The remaining read threads stay free for clients.
 const SWEEP_THREADS: usize = 16;
 
@@ -81,6 +83,37 @@ impl Credit {
                 drop(done);
             });
         }
+    }
+
+    /// Performs a batch's reads. Those without a thread are deducted from `direct_bytes`.
+    async fn read(&self, reads: Vec<RowRead>, direct_bytes: &mut u64) {
+        let (mut started, mut others) = (Vec::with_capacity(reads.len()), Vec::new());
+        for read in reads {
+            match (*direct_bytes > 0).then(|| read.as_direct()).flatten() {
+                Some(direct) => {
+                    *direct_bytes = direct_bytes.saturating_sub(direct.range.end - direct.range.start);
+                    started.push((direct.file.read(direct.range), direct.accept, read));
+                }
+                None => others.push(read),
+            }
+        }
+        let (on_threads, mut failed) = (self.start_on_threads(others), Vec::new());
+        // The last read usually ends last, so this order wakes the task least often.
+        for (ended, accept, read) in started.into_iter().rev() {
+            if ended.await.is_ok_and(|bytes| accept(&bytes)) { self.fill() } else { failed.push(read) }
+        }
+        for ended in [on_threads, self.start_on_threads(failed)].into_iter().flatten() {
+            let _ = ended.await;
+        }
+    }
+
+    /// Returns a channel that closes when the reads have finished, or `None` if there are none.
+    fn start_on_threads(&self, reads: Vec<RowRead>) -> Option<oneshot::Receiver<()>> {
+        (!reads.is_empty()).then(|| {
+            let (done, ended) = oneshot::channel();
+            self.start(reads, ROUND_LOOK_UPS_MAX, done);
+            ended
+        })
     }
 
     /// Like `start`, but blocks until the reads have finished.
@@ -173,7 +206,7 @@ impl Shard {
         let mut look_ups = LookUps::default();
         look_ups.add(Records::over(&batch.log));
         look_ups.add(Records::over(&batch.local));
-        let mut takes_turns = true;
+        let (mut takes_turns, mut direct_bytes) = (true, DIRECT_MAX_BYTES);
         while !look_ups.is_done() {
             let probed = self.wait_for_read().await.map(|store| look_ups.probe(&store, &self.reads.credit));
             let Some(reads) = probed else { return };
@@ -181,9 +214,7 @@ impl Shard {
                 // A batch waits out a standstill only once.
                 let turn = if takes_turns { DISK_TURNS.take(reads.len()).await } else { None };
                 takes_turns = turn.is_some();
-                let (done, ended) = oneshot::channel::<()>();
-                self.reads.credit.start(reads, ROUND_LOOK_UPS_MAX, done);
-                let _ = ended.await;
+                self.reads.credit.read(reads, &mut direct_bytes).await;
             }
         }
     }

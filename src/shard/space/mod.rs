@@ -1,6 +1,7 @@
 //! Memory and disk space: admission, eviction, compaction, and what a shard does on a full disk.
 
 pub(super) mod admission;
+pub(super) mod cleaning;
 pub(super) mod compaction;
 pub(super) mod eviction;
 pub(super) mod forecast;

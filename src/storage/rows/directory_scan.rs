@@ -21,8 +21,8 @@ impl RowEngine {
     /// Drops the key directory if its memory is needed. Returns a scan if the directory is incomplete and would fit.
     pub(in crate::storage) fn review_directory(&self) -> Option<DirectoryScan> {
         let databases = || self.databases.iter().map(|(_, database)| database);
-        let counts =
-            KeyCounts { keys: databases().map(|it| it.len).sum(), expires: databases().map(|it| it.expires).sum() };
+        let (keys, expires) = (databases().map(|it| it.len).sum(), databases().map(|it| it.expires).sum());
+        let counts = KeyCounts { keys, expires, logged: 0 };
         (self.files.review_directory(counts) && self.damage().is_none())
             .then(|| DirectoryScan { files: self.readable.share(), counts })
     }

@@ -91,7 +91,7 @@ impl Engine for RowEngine {
             Ok(match meta.shape {
                 Shape::Int => "int",
                 Shape::Bytes if !meta.edited && meta.body.len() <= EMBSTR_MAX_BYTES => "embstr",
-                Shape::Bytes | Shape::Paged | Shape::Extension(_) => "raw",
+                Shape::Bytes | Shape::Paged | Shape::Logged | Shape::Extension(_) => "raw",
                 Shape::Set => meta.set_encoding().name(),
                 Shape::Hash if !meta.big && FieldTimes::of(meta)?.is_some() => "listpackex",
                 Shape::Hash | Shape::List | Shape::Zset if !meta.big => "listpack",

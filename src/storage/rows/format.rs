@@ -30,13 +30,15 @@
 //! The value of a key's row:
 //!
 //! ```text
-//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension, 8 paged string
+//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension, 8 paged string,
+//!        9 string in the value log
 //!        bit 4: expires   bit 5: edited, so reported as raw   bit 6: left the compact encoding   bit 7: digested name
 //! u8     the extension type's ID, only for an extension type
 //! i64    expires_at, if bit 4 is set
 //! u32 …  length and bytes of the full name, if bit 7 is set
 //! …      string: its bytes    integer: i64    collection: version u64, elements u64, then depending on its kind:
 //!        paged string: its length u64; the element count is the number of pages, including missing ones
+//!        string in the value log: only the ID of its record u64, see `lsm::value_log`
 //!        set: u8, 1 for an intset
 //!        list, sorted set, stream: see `counted_btree`, `zsets` and `stream::format`
 //!        hash that has had a field expiry: expiries u64, fields with an expiry u64, earliest expiry i64
@@ -152,6 +154,14 @@ impl RowRange {
     pub(super) fn with_prefix(prefix: Vec<u8>) -> Self {
         let end = after_prefix(&prefix);
         Self { start: prefix, end }
+    }
+
+    pub(super) fn overlaps(&self, other: Range<&[u8]>) -> bool {
+        self.start[..] < *other.end && *other.start < self.end[..]
+    }
+
+    pub(super) fn covers(&self, other: Range<&[u8]>) -> bool {
+        self.start[..] <= *other.start && *other.end <= self.end[..]
     }
 }
 
@@ -387,6 +397,8 @@ pub(super) enum Shape {
     Int,
     /// A long string whose pages are element rows.
     Paged,
+    /// The stub of a string in an LSM engine's value log. Only a walk of attributes sees one.
+    Logged,
     Hash,
     List,
     Set,
@@ -398,7 +410,7 @@ pub(super) enum Shape {
 impl Shape {
     pub(super) fn kind(self) -> Kind {
         match self {
-            Self::Bytes | Self::Int | Self::Paged => Kind::String,
+            Self::Bytes | Self::Int | Self::Paged | Self::Logged => Kind::String,
             Self::Hash => Kind::Hash,
             Self::List => Kind::List,
             Self::Set => Kind::Set,
@@ -410,7 +422,7 @@ impl Shape {
 
     /// Returns whether the value may have further rows, stored under a version.
     pub(super) fn is_collection(self) -> bool {
-        !matches!(self, Self::Bytes | Self::Int)
+        !matches!(self, Self::Bytes | Self::Int | Self::Logged)
     }
 }
 
@@ -452,6 +464,7 @@ impl<'r> Meta<'r> {
             Shape::Stream => 6,
             Shape::Extension(_) => 7,
             Shape::Paged => 8,
+            Shape::Logged => 9,
         };
         for (set, flag) in [
             (self.expires_at.is_some(), FLAG_EXPIRES),
@@ -491,6 +504,7 @@ impl<'r> Meta<'r> {
                 Shape::Extension(registered(ExtensionId(*id))?.identity.id)
             }
             8 => Shape::Paged,
+            9 => Shape::Logged,
             _ => return Err(corrupt(WHAT, value)),
         };
         let mut expires_at = None;
@@ -517,6 +531,10 @@ impl<'r> Meta<'r> {
 
     pub(super) fn int(&self) -> StorageResult<i64> {
         Ok(be_u64(self.body, "integer string")?.cast_signed())
+    }
+
+    pub(super) fn logged_id(&self) -> Option<u64> {
+        self.body.try_into().ok().filter(|_| self.shape == Shape::Logged).map(u64::from_be_bytes)
     }
 
     pub(super) fn set_encoding(&self) -> SetEncoding {

@@ -3,6 +3,8 @@
 //! ```text
 //! chunk = (row key | value)*, each prefixed with its length as in `codec::reader`
 //! ```
+//!
+//! The rows may come in any order.
 
 use super::format::after_row;
 use super::store::{FrozenRows, OrderedStore, Rows};
@@ -10,7 +12,12 @@ use crate::codec::{Reader, push_sized};
 use crate::storage::{StorageError, StorageResult};
 
 /// A chunk is closed once it reaches this size.
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
+
+pub(super) fn push_row(chunk: &mut Vec<u8>, row: &[u8], value: &[u8]) {
+    push_sized(chunk, row);
+    push_sized(chunk, value);
+}
 
 pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {
     let corrupt = |error: crate::codec::DecodeError| StorageError::Corrupt { what: "rows", detail: error.to_string() };
@@ -41,8 +48,7 @@ impl FrozenRows for PinnedRows {
         let Some(start) = &self.next else { return Ok(None) };
         let (mut chunk, mut next) = (Vec::new(), None);
         self.store.view()?.walk(start, &[0xff], false, &mut |row, value| {
-            push_sized(&mut chunk, row);
-            push_sized(&mut chunk, value);
+            push_row(&mut chunk, row, value);
             next = (chunk.len() >= CHUNK_BYTES).then(|| after_row(row));
             Ok(next.is_none())
         })?;

@@ -9,20 +9,28 @@
 //! in the same way, between writes, and its job only waits for that flush. Later writes stay in the next memtable,
 //! since the log may not have them on disk yet.
 //!
+//! Longer strings are not in the tree, but in a `value_log`.
+//!
 //! The row cache, block cache and write buffer budget are shared by all instances in the process, and fill only on use,
 //! so an idle shard costs little.
 
 #[allow(unsafe_code, reason = "glibc's allocator has no safe interface")]
 mod c_heap;
+mod cleaner;
 mod compactions;
 mod directory;
+mod flush;
 mod gaps;
 mod geometry;
+#[allow(unsafe_code, reason = "the crate has no event listeners")]
+mod listener;
 #[allow(unsafe_code, reason = "memory that the allocator does not count; see the module")]
 mod mapping;
-#[allow(unsafe_code, reason = "the crate has no event listeners; see the module")]
 mod quota;
 mod row_cache;
+#[allow(unsafe_code, reason = "a snapshot and the database it borrows, in one struct; see the module")]
+mod snapshot;
+mod value_log;
 mod view;
 
 #[cfg(test)]
@@ -36,34 +44,39 @@ use std::time::Duration;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LogLevel, LruCacheOptions,
-    Options, ReadOptions, WriteBatch, WriteBufferManager, WriteOptions, properties, properties::PropName,
+    Options, ReadOptions, WriteBatch, WriteBufferManager, properties, properties::PropName,
 };
 
 pub(crate) use directory::limit_key_directories;
-pub(super) use view::walk_rows;
 
+use cleaner::Cleaner;
 use compactions::{Compactions, LAST_LEVEL};
 use directory::Directory;
+use flush::FLUSH_POLL_INTERVAL;
 use geometry::{Geometry, LEVEL_0_TRIGGER};
 use quota::Quota;
 use row_cache::RowCache;
-use view::{LsmView, ReadCaches};
+use snapshot::{FrozenLsm, Snapshot};
+use value_log::{Syncer, ValueLog, Writing};
+use view::{LsmView, ReadCaches, walk_rows};
 
 use super::damage::DamageReport;
 use super::dead_ranges::DeadRanges;
 use super::dead_rows::DeadRows;
-use super::format::RowRange;
-use super::frozen::PinnedRows;
+use super::format::{KEY_ROWS, RowRange};
 use super::idle::IDLE_MIN_BYTES;
 use super::known::Known;
 use super::options::{LogSync, RowOptions};
-use super::pinned;
-use super::store::{Demand, Fill, FrozenRows, KeyCounts, OrderedStore, Rows, StoreView};
+use super::pinned::PinnedStore;
+use super::store::{Cleaning, Demand, DirectRead, Fill, FrozenRows, KeyCounts, OrderedStore, Rows, StoreView};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
 /// A memtable is flushed at this many range deletions, because the first read after each new one sorts all of them.
 const MEMTABLE_RANGES_MAX: u64 = 1024;
+/// A memtable is flushed once its values in the value log reach this multiple of its own limit. The flush syncs them,
+/// so a slow disk then delays writes as it does for any other rows, without the store's lock.
+const LOGGED_MAX_FACTOR: u64 = 4;
 /// A file with this fraction of tombstones is marked for compaction.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
 /// Maximum time for which `compact_level_0` lowers the compaction trigger. A running compaction continues afterwards.
@@ -77,13 +90,16 @@ const CACHE_SHARD_BITS_MAX: u32 = 6;
 /// share a block with a huge row, and be read together with it. The option is 100 minus that percentage, and setting
 /// it to 100 would disable the rule. The crate has no setter for it.
 const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=99;}";
+/// The store flushes by itself when it is closed, as the `listener` requires.
+const NO_FLUSH_ON_SHUTDOWN: &str = "avoid_flush_during_shutdown=true";
+/// The value log may use an engine's descriptors divided by this.
+const VALUE_FILES_DIVISOR: i32 = 3;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Size of a memtable's Bloom filter as a fraction of the memtable. The filter speeds up lookups of new keys.
 const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
 /// Small, because a lookup that misses the caches reads a whole block, rounded out to pages at both ends.
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
-const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for a memtable flush, because RocksDB may have stopped flushing after an error.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -137,7 +153,7 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
 
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
-    let mut options = options.get_options_from_string(LARGE_ROWS_APART)?;
+    let mut options = options.get_options_from_string(format!("{LARGE_ROWS_APART};{NO_FLUSH_ON_SHUTDOWN}"))?;
     options.create_if_missing(true);
     options.set_write_buffer_manager(&shared.buffers);
     geometry.apply(&mut options);
@@ -173,10 +189,15 @@ pub(super) struct LsmStore {
     closed: Arc<AtomicU64>,
     /// Number of range deletions in the active memtable.
     ranges: AtomicU64,
+    /// Size of the values whose stubs are in the active memtable.
+    logged_bytes: AtomicU64,
     dead: DeadRanges,
     dead_rows: Arc<DeadRows>,
-    shortcuts: ReadCaches,
-    directory: Directory,
+    shortcuts: Arc<ReadCaches>,
+    directory: Arc<Directory>,
+    values: Arc<ValueLog>,
+    logs_values: fn() -> bool,
+    cleaner: Cleaner,
     damage: DamageReport,
     quota: Arc<Quota>,
 }
@@ -186,9 +207,12 @@ impl LsmStore {
         crate::disk::create_dir_all(path)?;
         let shared = shared(options);
         let geometry = Geometry::for_disk(crate::disk::space(path).map_or(u64::MAX, |space| space.total_bytes));
-        let mut database_options = database_options(shared, options.lsm_files_max, geometry)?;
-        let quota = Quota::listen(&mut database_options);
+        let value_files_max = options.lsm_files_max / VALUE_FILES_DIVISOR;
+        let mut database_options = database_options(shared, options.lsm_files_max - value_files_max, geometry)?;
+        let (quota, syncer) = (Arc::<Quota>::default(), Arc::new(Syncer::new(path)?));
+        listener::listen(&mut database_options, Arc::clone(&quota), Arc::clone(&syncer));
         let db = Arc::new(DB::open(&database_options, path)?);
+        let values = Arc::new(ValueLog::open(&db, syncer, geometry, value_files_max.unsigned_abs() as usize)?);
         let compactions = Compactions::new(geometry);
         compactions.limit_threads(&db);
         // Without a WAL, all rows of a newly opened database are in its files.
@@ -202,21 +226,48 @@ impl LsmStore {
             compactions,
             closed: Arc::default(),
             ranges: AtomicU64::new(0),
+            logged_bytes: AtomicU64::new(0),
             dead: DeadRanges::default(),
             dead_rows: Arc::default(),
-            shortcuts: ReadCaches::new(&shared.rows),
-            directory,
+            shortcuts: ReadCaches::new(&shared.rows).into(),
+            directory: directory.into(),
+            values,
+            // On a tiny disk, the reserve has no room for the cleaner's copies.
+            logs_values: if geometry.fits_reserve() { options.lsm_logs_values } else { || false },
+            cleaner: Cleaner::default(),
             damage: DamageReport::default(),
             quota,
         })
     }
 
+    /// Returns the right to write a batch, for which the memtable has room.
+    fn begin_batch(&self) -> StorageResult<Writing<'_>> {
+        let writing = self.values.writing(&self.db);
+        self.values.syncer.check()?;
+        self.check_quota(&writing)?;
+        self.flush_memtable_if_large(&writing)?;
+        Ok(writing)
+    }
+
+    fn lsm_view(&self) -> LsmView<'_> {
+        let Self { db, values, shortcuts, directory, damage, .. } = self;
+        LsmView { db, values, shortcuts, directory, damage }
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot::new(Arc::clone(&self.db), &self.values, self.damage.clone())
+    }
+
+    fn with_logged(&self, counts: KeyCounts) -> KeyCounts {
+        KeyCounts { logged: self.values.files().records(), ..counts }
+    }
+
     /// Fails until the flushes and compactions that have met a disk quota have caught up.
-    fn check_quota(&self) -> StorageResult<()> {
+    fn check_quota(&self, writing: &Writing<'_>) -> StorageResult<()> {
         if !self.quota.is_exceeded() {
             return Ok(());
         }
-        self.start_memtable_flush()?;
+        self.start_memtable_flush(writing)?;
         if self.property(properties::NUM_IMMUTABLE_MEM_TABLE) > 0 || self.compactions.are_behind(&self.db) {
             return Err(io::Error::from(io::ErrorKind::QuotaExceeded).into());
         }
@@ -224,11 +275,13 @@ impl LsmStore {
         Ok(())
     }
 
-    /// Starts a flush if the memtable is full or has too many range deletions, or if the shared budget is nearly used
+    /// Starts a flush if the memtable is full or has too many range deletions or logged values, or if the shared budget is nearly used
     /// up and this memtable holds at least half of an equal share.
-    fn flush_memtable_if_large(&self) -> StorageResult<()> {
-        if self.ranges.load(Ordering::Relaxed) >= MEMTABLE_RANGES_MAX {
-            return self.start_memtable_flush();
+    fn flush_memtable_if_large(&self, writing: &Writing<'_>) -> StorageResult<()> {
+        if self.ranges.load(Ordering::Relaxed) >= MEMTABLE_RANGES_MAX
+            || self.logged_bytes.load(Ordering::Relaxed) >= LOGGED_MAX_FACTOR * self.geometry.memtable_bytes()
+        {
+            return self.start_memtable_flush(writing);
         }
         let bytes = self.property(properties::CUR_SIZE_ACTIVE_MEM_TABLE);
         let is_full = || self.shared.buffers.get_usage() as u64 >= self.shared.buffers_max_bytes / 8 * 7;
@@ -236,11 +289,12 @@ impl LsmStore {
         if bytes < self.geometry.memtable_bytes() && (bytes < fair_share || !is_full()) {
             return Ok(());
         }
-        self.start_memtable_flush()
+        self.start_memtable_flush(writing)
     }
 
-    /// Syncs the log, then seals the memtable and starts flushing it. Must not run concurrently with a write.
-    fn start_memtable_flush(&self) -> StorageResult<()> {
+    /// Syncs the log, then seals the memtable and starts flushing it.
+    fn start_memtable_flush(&self, _writing: &Writing<'_>) -> StorageResult<()> {
+        self.values.syncer.check()?;
         self.log.run()?;
         // RocksDB does not seal an empty memtable.
         let has_rows = || self.property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE) > 0;
@@ -251,6 +305,7 @@ impl LsmStore {
         if had_rows && !has_rows() {
             self.closed.fetch_add(1, Ordering::AcqRel);
             self.ranges.store(0, Ordering::Relaxed);
+            self.logged_bytes.store(0, Ordering::Relaxed);
             self.dead_rows.reset();
             self.compactions.note_flush(&self.db);
         }
@@ -266,28 +321,6 @@ fn property(db: &DB, name: &PropName) -> u64 {
     db.property_int_value(name).ok().flatten().unwrap_or(0)
 }
 
-/// Waits until the first `wanted` sealed memtables are flushed. Flushes happen in order, so this holds once the number
-/// of unflushed memtables (`waiting`) is at most the number sealed later.
-fn wait_until_flushed(
-    closed: &AtomicU64,
-    wanted: u64,
-    waiting: &mut dyn FnMut() -> StorageResult<u64>,
-) -> StorageResult<()> {
-    let mut waited = Duration::ZERO;
-    loop {
-        // Read this before `waiting`, so that a memtable sealed in between can only prolong the wait.
-        let later = closed.load(Ordering::Acquire) - wanted;
-        if waiting()? <= later {
-            return Ok(());
-        }
-        if waited > FLUSH_TIMEOUT {
-            return Err(flush_failed());
-        }
-        std::thread::sleep(FLUSH_POLL_INTERVAL);
-        waited += FLUSH_POLL_INTERVAL;
-    }
-}
-
 /// Compacts level 0 by lowering the file count that triggers a compaction. Avoids a manual compaction, which could
 /// flush new rows before the log is synced.
 fn compact_level_0(db: &DB) -> StorageResult<()> {
@@ -301,16 +334,12 @@ fn compact_level_0(db: &DB) -> StorageResult<()> {
     Ok(set_trigger(LEVEL_0_TRIGGER).and(lowered)?)
 }
 
-fn flush_failed() -> StorageError {
-    io::Error::other("RocksDB could not flush a memtable").into()
-}
-
 impl Drop for LsmStore {
     fn drop(&mut self) {
         self.quota.close();
-        // RocksDB flushes its memtables when it is closed, so sync the log first.
-        if let Err(error) = self.log.run() {
-            tracing::warn!(%error, "the log could not be synced before an engine was closed");
+        let synced = self.values.syncer.check().and_then(|()| self.log.run());
+        if let Err(error) = synced.map_err(StorageError::from).and_then(|()| Ok(self.db.flush()?)) {
+            tracing::warn!(%error, "the last rows of a closing engine were not flushed; the log has their entries");
         }
         self.shared.open.fetch_sub(1, Ordering::Relaxed);
     }
@@ -318,51 +347,49 @@ impl Drop for LsmStore {
 
 impl OrderedStore for LsmStore {
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>> {
-        Ok(Box::new(LsmView {
-            db: &self.db,
-            shortcuts: &self.shortcuts,
-            directory: &self.directory,
-            damage: &self.damage,
-        }))
+        Ok(Box::new(self.lsm_view()))
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
-        self.check_quota()?;
-        self.flush_memtable_if_large()?;
+        let mut writing = self.begin_batch()?;
+        let stubs = if (self.logs_values)() { writing.append(rows) } else { Vec::new() };
+        let (mut stubs, mut logged_bytes) = (stubs.iter().peekable(), 0);
+        let stored = Vec::from_iter(rows.iter().map(|(row, value)| {
+            let stub = stubs.next_if(|(logged, _)| logged == row).map(|(_, stub)| stub);
+            logged_bytes += stub.and(value.as_ref()).map_or(0, Vec::len);
+            (&row[..], stub.or(value.as_ref()).map(Vec::as_slice))
+        }));
         let mut batch = WriteBatch::default();
         for range in removed {
             batch.delete_range(&range.start, &range.end);
         }
-        for (row, value) in rows {
+        for &(row, value) in &stored {
             match value {
                 Some(value) => batch.put(row, value),
                 None => batch.delete(row),
             }
         }
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        self.shortcuts.write(rows, removed, || self.db.write_opt(batch, &options))?;
-        self.directory.note_written(rows, removed);
+        self.shortcuts.write(rows, removed, || {
+            writing.write(batch)?;
+            self.directory.note_written(&stored, removed, &mut |id| self.values.note_death(id));
+            Ok(())
+        })?;
         self.dead_rows.note(rows, self.dead.note(&self.db, removed));
         self.ranges.fetch_add(removed.len() as u64, Ordering::Relaxed);
+        self.logged_bytes.fetch_add(logged_bytes as u64, Ordering::Relaxed);
+        if removed.iter().any(|range| range.overlaps(KEY_ROWS)) {
+            self.values.suspect_all();
+        }
+        // A copy of another replica follows, which needs the space sooner than the cleaner would free it.
+        if rows.is_empty() && removed.iter().any(|range| range.covers(KEY_ROWS)) {
+            writing.clear()?;
+        }
         Ok(())
     }
 
     fn sync_job(&self) -> SyncJob {
-        let errors = self.property(properties::BACKGROUND_ERRORS);
-        let begun = self.start_memtable_flush();
-        let (db, closed) = (Arc::clone(&self.db), Arc::clone(&self.closed));
-        let (wanted, quota) = (closed.load(Ordering::Acquire), Arc::clone(&self.quota));
-        Box::new(move || {
-            begun?;
-            wait_until_flushed(&closed, wanted, &mut || {
-                if property(&db, properties::BACKGROUND_ERRORS) > errors {
-                    let exceeded = io::Error::from(io::ErrorKind::QuotaExceeded);
-                    return Err(if quota.is_exceeded() { exceeded.into() } else { flush_failed() });
-                }
-                Ok(property(&db, properties::NUM_IMMUTABLE_MEM_TABLE))
-            })
-        })
+        let flush = self.begin_flush();
+        Box::new(move || if flush?.wait(FLUSH_TIMEOUT)? { Ok(()) } else { Err(flush::failed()) })
     }
 
     fn is_worth_compacting(&self, pending: &[RowRange], is_idle: bool) -> bool {
@@ -400,10 +427,21 @@ impl OrderedStore for LsmStore {
 
     fn demand(&self) -> Demand {
         let (directory_bytes, lacks_directory) = (self.directory.bytes() as u64, !self.directory.is_complete());
-        Demand { directory_bytes, lacks_directory, ..self.compactions.demand(&self.db) }
+        let (tree, values) = (self.compactions.demand(&self.db, self.cleaner.has_work()), self.values.usage());
+        Demand {
+            file_bytes: tree.file_bytes + values.disk_bytes,
+            is_reclaiming: tree.is_reclaiming || self.cleaner.is_reclaiming(),
+            directory_bytes,
+            lacks_directory,
+            value_log_bytes: values.disk_bytes,
+            dead_value_bytes: values.dead_bytes,
+            cleaned_value_bytes: self.cleaner.cleaned_bytes(),
+            ..tree
+        }
     }
 
     fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
+        self.cleaner.note_fill(fill, &self.values);
         self.compactions.reclaim_job(Arc::clone(&self.db), fill)
     }
 
@@ -415,12 +453,20 @@ impl OrderedStore for LsmStore {
         self.directory.known(row)
     }
 
+    fn direct_read(&self, row: &[u8]) -> Option<DirectRead> {
+        self.lsm_view().direct_read(row)
+    }
+
+    fn clean(&self, skips_flush: bool) -> StorageResult<Cleaning> {
+        self.clean_step(skips_flush)
+    }
+
     fn review_directory(&self, counts: KeyCounts) -> bool {
-        self.directory.review(counts)
+        self.directory.review(self.with_logged(counts))
     }
 
     fn extend_directory(&self, counts: KeyCounts) -> StorageResult<bool> {
-        self.damage.watch(self.directory.scan(counts, &|range, visit| {
+        self.damage.watch(self.directory.scan(self.with_logged(counts), &|range, visit| {
             let mut options = ReadOptions::default();
             options.fill_cache(false);
             walk_rows(&self.db, options, (&range.start, &range.end), false, visit)
@@ -432,11 +478,11 @@ impl OrderedStore for LsmStore {
     }
 
     fn freeze(&self) -> StorageResult<Box<dyn FrozenRows>> {
-        Ok(Box::new(PinnedRows::new(self.pin()?)))
+        Ok(Box::new(FrozenLsm::new(self.snapshot())))
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
-        Ok(pinned::pin_lsm(Arc::clone(&self.db), self.damage.clone()))
+        Ok(Box::new(PinnedStore(self.snapshot())))
     }
 
     fn damage(&self) -> Option<&str> {
@@ -444,21 +490,24 @@ impl OrderedStore for LsmStore {
     }
 
     fn usage(&self) -> EngineUsage {
-        let sharers = self.shared.open.load(Ordering::Relaxed).max(1);
+        let (sharers, values) = (self.shared.open.load(Ordering::Relaxed).max(1), self.values.usage());
         let memory = self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
             + self.directory.bytes() as u64
+            + values.memory_bytes
             + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
         // Use the compression ratio of the deepest non-empty level, which has the most rows. An empty one reports -1.
         let ratio_at =
             |level| self.db.property_value(properties::compression_ratio_at_level(level)).ok()??.parse().ok();
         let ratio = (0..=LAST_LEVEL).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);
-        let compression_saved_bytes = (disk_bytes as f64 * (ratio - 1.0)) as u64;
-        EngineUsage { memory_bytes: memory, disk_bytes, compression_saved_bytes }
+        let compression_saved_bytes = (disk_bytes as f64 * (ratio - 1.0)) as u64 + values.saved_bytes;
+        EngineUsage { memory_bytes: memory, disk_bytes: disk_bytes + values.disk_bytes, compression_saved_bytes }
     }
 
     fn stored_bytes(&self) -> u64 {
-        self.property(properties::CUR_SIZE_ALL_MEM_TABLES) + self.property(properties::TOTAL_SST_FILES_SIZE)
+        self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
+            + self.property(properties::TOTAL_SST_FILES_SIZE)
+            + self.values.usage().disk_bytes
     }
 }

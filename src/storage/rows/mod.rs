@@ -41,6 +41,7 @@
 //! - Access times are not tracked: `OBJECT IDLETIME` is 0.
 
 mod btree;
+mod cleaning;
 mod counted_btree;
 mod damage;
 mod databases;
@@ -73,7 +74,6 @@ mod lsm;
 mod markers;
 mod options;
 mod overlay;
-#[allow(unsafe_code, reason = "a snapshot and the database it borrows, in one struct; see the module")]
 mod pinned;
 mod prefetch;
 mod reclaim;
@@ -103,6 +103,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+pub(crate) use cleaning::ValueCleaner;
 pub(crate) use directory_scan::DirectoryScan;
 pub(crate) use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
@@ -120,7 +121,7 @@ pub(crate) use options::set_process_memory;
 pub(crate) use prefetch::{RowRead, ValuePart};
 pub(crate) use set_view::RowSet;
 pub(crate) use store::FrozenRows;
-pub(crate) use store::{Demand, Fill};
+pub(crate) use store::{Cleaning, Demand, Fill};
 pub(super) use strings::PagedString;
 pub(crate) use verify::FileCheck;
 pub(crate) use zset_view::RowZset;
@@ -193,6 +194,8 @@ pub struct RowEngine {
     files: Arc<dyn OrderedStore>,
     /// In a fork, the collections that are readable through `files`.
     borrowed: Borrowed,
+    /// Whether a walk of the keys is followed by reads of their values, as in a save or a digest.
+    reads_all_values: bool,
     savepoint: Option<Savepoint>,
     directory: PathBuf,
     order: KeyOrder,
@@ -281,6 +284,7 @@ impl RowEngine {
             readable: Readable::new(&files),
             files,
             borrowed: Borrowed::default(),
+            reads_all_values: false,
             savepoint: None,
             directory: path.to_owned(),
             order,
@@ -318,6 +322,7 @@ impl RowEngine {
         let mut pinned = Self::open(self.files.pin()?, &self.directory, self.order, self.flush)?;
         pinned.databases.hide(self.databases.hidden());
         pinned.users = self.users.clone();
+        pinned.reads_all_values = true;
         pinned.encoding = self.encoding.clone();
         Ok(pinned)
     }

@@ -47,10 +47,12 @@ pub struct RowOptions {
     pub lsm_block_cache_bytes: usize,
     /// The budget for all memtables of the process, near which they are flushed. The first engine opened sets it.
     pub lsm_write_buffer_bytes: usize,
-    /// Maximum number of files that one RocksDB engine keeps open. Others are opened on demand.
+    /// Maximum number of files that one LSM engine keeps open. Others are opened on demand.
     pub lsm_files_max: i32,
     /// The random secret of the key directory's hash function. Without one, an LSM engine has no directory.
     pub lsm_directory_secret: Option<[u64; 2]>,
+    /// Returns whether an LSM engine may write to its value log, which the last release cannot read.
+    pub lsm_logs_values: fn() -> bool,
     /// The address space that LMDB reserves for one engine, which is also the maximum file size. The reservation uses
     /// neither memory nor disk. If it fails, it is halved and retried.
     pub btree_map_bytes: usize,
@@ -73,6 +75,7 @@ impl Default for RowOptions {
             lsm_write_buffer_bytes: 96 << 20,
             lsm_files_max: LSM_FILES_MAX as i32,
             lsm_directory_secret: cfg!(test).then_some([0; 2]),
+            lsm_logs_values: || cfg!(test),
             btree_map_bytes: 512 << 30,
             btree_readers: 1024,
             overlay_rows: None,

@@ -209,12 +209,22 @@ impl<'a> Merged<'a> {
         row: &[u8],
         read: impl FnOnce(&[u8]) -> StorageResult<T>,
     ) -> StorageResult<Option<T>> {
+        self.look_up(row, read, |view, found| view.get(row, found))
+    }
+
+    /// Looks a row up in the overlay, and then in the files.
+    fn look_up<T>(
+        &self,
+        row: &[u8],
+        read: impl FnOnce(&[u8]) -> StorageResult<T>,
+        get: impl FnOnce(&dyn StoreView, &mut dyn FnMut(&[u8])) -> StorageResult<()>,
+    ) -> StorageResult<Option<T>> {
         if let Some(value) = self.overlay.get(row) {
             return value.map(read).transpose();
         }
         let mut read = Some(read);
         let mut result = None;
-        self.view()?.get(row, &mut |value| {
+        get(self.view()?, &mut |value| {
             interrupt::note_read(value.len());
             result = read.take().map(|read| read(value));
         })?;
@@ -239,14 +249,15 @@ impl<'a> Merged<'a> {
         if let Some(known) = self.store.known(row).filter(|_| self.overlay.get(row).is_none()) {
             return interrupt::check().map(|()| known);
         }
-        self.get_with(row, |value| {
+        let read = |value: &[u8]| {
             let known = Known::of(&Meta::decode(value)?)?;
             // A collection's row can be long too, as with a long name. It is not cached, because reads need its body.
             if known.collection.is_none() {
                 self.note_long(row, value, known);
             }
             Ok(known)
-        })
+        };
+        self.look_up(row, read, |view, found| view.get_attributes(row, found))
     }
 
     /// Caches the attributes of a string key, if its row is long.
@@ -262,6 +273,11 @@ impl<'a> Merged<'a> {
     /// Visits the rows of a range in order.
     pub(super) fn walk(&self, range: &RowRange, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         self.walk_either_way(range, false, visit)
+    }
+
+    /// Like `walk`, but a string may be a stub, which has its attributes and not its value.
+    pub(super) fn walk_attributes(&self, range: &RowRange, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        self.merge(range, false, visit, |view, visit| view.walk_attributes(&range.start, &range.end, false, visit))
     }
 
     /// Like `walk`, but skips the ranges in `skipped`, which must be sorted by start.
@@ -293,6 +309,17 @@ impl<'a> Merged<'a> {
         reverse: bool,
         visit: &mut VisitRow<'_>,
     ) -> StorageResult<()> {
+        self.merge(range, reverse, visit, |view, visit| view.walk(&range.start, &range.end, reverse, visit))
+    }
+
+    /// Merges the overlay into a walk of the files.
+    fn merge(
+        &self,
+        range: &RowRange,
+        reverse: bool,
+        visit: &mut VisitRow<'_>,
+        walk: impl FnOnce(&dyn StoreView, &mut VisitRow<'_>) -> StorageResult<()>,
+    ) -> StorageResult<()> {
         if range.start >= range.end {
             return Ok(());
         }
@@ -300,7 +327,7 @@ impl<'a> Merged<'a> {
         let mut take = move || ours.next();
         let mut next = take();
         let (mut going, mut unchecked_bytes) = (true, 0);
-        self.view()?.walk(&range.start, &range.end, reverse, &mut |row, value| {
+        walk(self.view()?, &mut |row, value| {
             if unchecked_bytes >= UNCHECKED_MAX_BYTES {
                 interrupt::note_read(std::mem::take(&mut unchecked_bytes));
                 interrupt::check()?;

@@ -2,15 +2,8 @@
 //!
 //! [`frozen`](super::frozen) copies the raw rows of such a snapshot, and `RowEngine::pin` reads typed values from it.
 
-use std::mem::ManuallyDrop;
-use std::sync::Arc;
-
-use rocksdb::{DB, ReadOptions, SnapshotWithThreadMode};
-
-use super::damage::DamageReport;
 use super::format::RowRange;
-use super::lsm::walk_rows;
-use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
+use super::store::{FrozenRows, OrderedStore, Rows, StoreView, Verified, VisitRow};
 use crate::fail_point;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
@@ -18,8 +11,17 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 pub(super) trait Pinned: Send + Sync {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
+    fn get_attributes(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.get(row, found)
+    }
+    fn walk_attributes(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        self.walk(start, end, reverse, visit)
+    }
     fn verify_structure(&self) -> StorageResult<()> {
         Ok(())
+    }
+    fn verify_values(&self, _position: &[u8]) -> StorageResult<Verified> {
+        Ok(Verified { bytes: 0, next: None })
     }
 }
 
@@ -54,6 +56,10 @@ impl<P: Pinned> OrderedStore for PinnedStore<P> {
     fn verify_structure(&self) -> StorageResult<()> {
         self.0.verify_structure()
     }
+
+    fn verify_values(&self, position: &[u8]) -> StorageResult<Verified> {
+        self.0.verify_values(position)
+    }
 }
 
 fn read_only() -> StorageError {
@@ -67,53 +73,22 @@ impl<P: Pinned> StoreView for PinnedView<'_, P> {
         self.0.get(row, found)
     }
 
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        self.0.walk(start, end, reverse, &mut |row, value| {
-            fail_point::reach_read(row);
-            visit(row, value)
-        })
-    }
-}
-
-/// A RocksDB snapshot that owns its database. The crate's snapshot type borrows the database, so it could not otherwise
-/// outlive the call that created it.
-struct PinnedLsm {
-    snapshot: ManuallyDrop<SnapshotWithThreadMode<'static, DB>>,
-    db: Arc<DB>,
-    damage: DamageReport,
-}
-
-pub(super) fn pin_lsm(db: Arc<DB>, damage: DamageReport) -> Box<dyn OrderedStore> {
-    let snapshot = db.snapshot();
-    // SAFETY: only the lifetime changes. The snapshot refers to the heap-allocated DB, which does not move and is kept
-    // alive by the Arc stored next to it. `drop` releases the snapshot before the Arc.
-    let snapshot =
-        unsafe { std::mem::transmute::<SnapshotWithThreadMode<'_, DB>, SnapshotWithThreadMode<'static, DB>>(snapshot) };
-    Box::new(PinnedStore(PinnedLsm { snapshot: ManuallyDrop::new(snapshot), db, damage }))
-}
-
-impl Drop for PinnedLsm {
-    fn drop(&mut self) {
-        // SAFETY: the snapshot is dropped only here, and is not used afterwards.
-        unsafe { ManuallyDrop::drop(&mut self.snapshot) };
-    }
-}
-
-impl Pinned for PinnedLsm {
-    fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        let mut options = ReadOptions::default();
-        options.set_snapshot(&self.snapshot);
-        if let Some(value) = self.damage.watch(self.db.get_pinned_opt(row, &options).map_err(StorageError::from))? {
-            found(&value);
-        }
-        Ok(())
+    fn get_attributes(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.0.get_attributes(row, found)
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        let mut options = ReadOptions::default();
-        options.set_snapshot(&self.snapshot);
-        // These blocks are read only once, so they should not evict the ones that clients use.
-        options.fill_cache(false);
-        self.damage.watch(walk_rows(&self.db, options, (start, end), reverse, visit))
+        self.0.walk(start, end, reverse, &mut with_fail_point(visit))
+    }
+
+    fn walk_attributes(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        self.0.walk_attributes(start, end, reverse, &mut with_fail_point(visit))
+    }
+}
+
+fn with_fail_point(visit: &mut VisitRow<'_>) -> impl FnMut(&[u8], &[u8]) -> StorageResult<bool> {
+    |row, value| {
+        fail_point::reach_read(row);
+        visit(row, value)
     }
 }

@@ -17,7 +17,7 @@ use super::format::{Meta, RowRange, Shape, element_body, element_row, elements_f
 use super::heads::Heads;
 use super::lists::tree_of;
 use super::overlay::Overlay;
-use super::store::{OrderedStore, StoreView};
+use super::store::{DirectRead, OrderedStore, StoreView};
 use super::strings::Pages;
 use super::zset_view::{Head, decode_score, item};
 use crate::storage::extension::decode_head;
@@ -78,6 +78,8 @@ impl Drop for Readable {
 #[derive(PartialEq, Eq)]
 enum Missing {
     Rows(Vec<Vec<u8>>),
+    /// The row of a key, of which a stub would do.
+    Attributes(Vec<u8>),
     FirstOf(RowRange),
 }
 
@@ -94,6 +96,13 @@ impl PartialEq for RowRead {
 }
 
 impl RowRead {
+    /// Returns a read that does the same without a thread, if the store offers one.
+    pub(crate) fn as_direct(&self) -> Option<DirectRead> {
+        let Missing::Rows(rows) = &self.missing else { return None };
+        let [row] = &rows[..] else { return None };
+        self.files.try_read()?.as_ref()?.direct_read(row)
+    }
+
     /// Performs the read, blocking on the disk. Needs no store lock, and may run concurrently with writes.
     pub(crate) fn run(&self) {
         let files = self.files.read();
@@ -101,6 +110,7 @@ impl RowRead {
         let mut left = FIRST_ELEMENTS;
         let _ = match &self.missing {
             Missing::Rows(rows) => rows.iter().try_for_each(|row| view.get(row, &mut |_| {})),
+            Missing::Attributes(row) => view.get_attributes(row, &mut |_| {}),
             Missing::FirstOf(range) => view.walk(&range.start, &range.end, false, &mut |_, _| {
                 left -= 1;
                 Ok(left > 0)
@@ -114,6 +124,8 @@ struct Probe<'a> {
     overlay: &'a Overlay,
     heads: &'a Heads,
     view: Box<dyn StoreView + 'a>,
+    /// Only the key's row is looked up, and a stub will do.
+    takes_stub: bool,
     missing: Cell<Option<Missing>>,
     /// Total size of the values found so far, plus the length of a paged string that the command may read whole.
     bytes: Cell<usize>,
@@ -134,6 +146,8 @@ impl Probe<'_> {
         };
         match self.overlay.get(&row) {
             Some(value) => value.into_iter().for_each(found),
+            None if self.takes_stub && self.view.attributes_from_memory(&row, &mut found) => {}
+            None if self.takes_stub => return Err(self.miss(Missing::Attributes(row))),
             None if self.view.get_from_memory(&row, &mut found) => {}
             None => {
                 // Collect all missing rows: an item's pages are independent, so one `RowRead` can fetch them all.
@@ -225,11 +239,12 @@ impl RowEngine {
     /// Returns `None` if the lookup reads no row of the files.
     fn probe(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<Probe<'_>> {
         let row = key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key);
-        if part == ValuePart::Attributes && self.files.known(&row).is_some() {
+        let takes_stub = part == ValuePart::Attributes;
+        if takes_stub && self.files.known(&row).is_some() {
             return None;
         }
         let (view, (missing, bytes)) = (self.files.view().ok()?, Default::default());
-        let probe = Probe { overlay: &self.overlay, heads: &self.heads, view, missing, bytes };
+        let probe = Probe { overlay: &self.overlay, heads: &self.heads, view, takes_stub, missing, bytes };
         let _ = probe.get(row, |value| probe.follow(&Meta::decode(value)?, part));
         Some(probe)
     }

@@ -186,6 +186,12 @@ impl RowEngine {
             Err(error) if !error.is_storage_full() => return Err(error),
             _ => {}
         }
+        // Spare the walk, which reads logged values in random order. The files know nothing of waiting deletions.
+        let Demand { value_log_bytes, dead_value_bytes, .. } = self.files.demand();
+        let has_deletions = self.overlay.has_removals() || !self.overlay.removed().is_empty();
+        if !has_deletions && value_log_bytes.saturating_sub(dead_value_bytes) > room_bytes {
+            return Ok(false);
+        }
         let mut bytes = 0;
         self.walk_live_rows(&mut |row, value| {
             bytes += (row.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;

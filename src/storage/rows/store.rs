@@ -1,11 +1,14 @@
 //! The ordered key-value interface on which the row engines are built.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::format::RowRange;
 use super::known::Known;
 use super::options::RowOptions;
+use crate::disk::DirectFile;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 
@@ -20,6 +23,34 @@ pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 
 pub(super) struct KeyCounts {
     pub(super) keys: u64,
     pub(super) expires: u64,
+    /// At least the number of keys whose value is in a value log.
+    pub(super) logged: u64,
+}
+
+/// The outcome of a step of cleaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cleaning {
+    Continues,
+    /// Other work may come first, but the next step should follow soon.
+    HasMore,
+    IsDone,
+}
+
+/// A read past the page cache that loads a row into the store's cache.
+pub(crate) struct DirectRead {
+    pub(crate) file: Arc<DirectFile>,
+    pub(crate) range: Range<u64>,
+    /// Takes the bytes that were read. Returns false if the row must still be loaded in another way.
+    pub(crate) accept: Box<AcceptBytes>,
+}
+
+type AcceptBytes = dyn FnOnce(&[u8]) -> bool + Send + Sync;
+
+pub(crate) struct Verified {
+    /// The cost of a step of verification, in bytes.
+    pub(crate) bytes: usize,
+    /// The position at which the next step starts, or `None` after the last.
+    pub(crate) next: Option<Vec<u8>>,
 }
 
 /// The state and disk space needs of a store's background work.
@@ -42,6 +73,10 @@ pub(crate) struct Demand {
     pub(crate) directory_bytes: u64,
     /// The key directory of an LSM tree is incomplete, or does not fit into memory.
     pub(crate) lacks_directory: bool,
+    /// The size of the value log, its estimated garbage, and the size of the files that its cleaner has replaced.
+    pub(crate) value_log_bytes: u64,
+    pub(crate) dead_value_bytes: u64,
+    pub(crate) cleaned_value_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,14 +95,22 @@ pub(super) trait OrderedStore: Send + Sync {
     /// Atomically deletes the ranges and then applies `rows`. Views opened afterwards see the batch. In a B+ tree it
     /// survives a process crash at once; in an LSM tree only once its memtable is flushed, as by a sync job.
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
-    /// Returns a job that makes all writes so far durable, but never ahead of the log. In an LSM tree, do not call this
-    /// concurrently with a write. The job itself needs no lock, and may run concurrently with reads and writes.
+    /// Returns a job that makes all writes so far durable, but never ahead of the log. The job needs no lock, and may
+    /// run concurrently with reads and writes.
     fn sync_job(&self) -> SyncJob;
     /// Loads the cached copies of rows into the CPU caches. Only a hint.
     fn prefetch(&self, _rows: &mut dyn Iterator<Item = Vec<u8>>) {}
     /// Returns what a key's row says about the key, or `Some(None)` if it is absent, if that is known without the row.
     fn known(&self, _row: &[u8]) -> Option<Option<Known>> {
         None
+    }
+    /// Returns a read that loads a row without a thread, if that is possible and better than [`StoreView::get`].
+    fn direct_read(&self, _row: &[u8]) -> Option<DirectRead> {
+        None
+    }
+    /// Does a step of freeing the value log's dead records. Runs concurrently with reads and writes.
+    fn clean(&self, _skips_flush: bool) -> StorageResult<Cleaning> {
+        Ok(Cleaning::IsDone)
     }
     /// Drops the key directory behind `known` if its memory is needed. Returns whether `extend_directory` has work.
     fn review_directory(&self, _counts: KeyCounts) -> bool {
@@ -147,6 +190,10 @@ pub(super) trait OrderedStore: Send + Sync {
     fn verify_structure(&self) -> StorageResult<()> {
         Ok(())
     }
+    /// Verifies the next part of a pinned store's value log. The first step passes an empty position.
+    fn verify_values(&self, _position: &[u8]) -> StorageResult<Verified> {
+        Ok(Verified { bytes: 0, next: None })
+    }
     fn lacks_checksums(&self) -> bool {
         false
     }
@@ -162,9 +209,21 @@ pub(super) trait StoreView: Send {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
     /// Visits the rows from `start` (inclusive) to `end` (exclusive), in descending order if `reverse` is set.
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
+    /// Like [`get`](Self::get), but a string may be a stub, which has its attributes and not its value.
+    fn get_attributes(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.get(row, found)
+    }
+    /// Like [`walk`](Self::walk), but a string may be a stub.
+    fn walk_attributes(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        self.walk(start, end, reverse, visit)
+    }
     /// Like [`get`](Self::get), but returns false instead of reading from the disk. Only a hint: errors are ignored.
     fn get_from_memory(&self, _row: &[u8], _found: &mut dyn FnMut(&[u8])) -> bool {
         true
+    }
+    /// Like [`get_from_memory`](Self::get_from_memory), but a string may be a stub.
+    fn attributes_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
+        self.get_from_memory(row, found)
     }
     /// Returns whether the first row of a range can be found without a disk read. Only a hint.
     fn begins_in_memory(&self, _range: &RowRange) -> bool {

@@ -49,7 +49,8 @@ impl RowEngine {
         Ok(first)
     }
 
-    /// Returns up to `limit` row keys of a range, each with the result of `keep` for that row.
+    /// Returns up to `limit` row keys of a range, each with the result of `keep` for that row. A string's row may lack
+    /// its value.
     pub(super) fn collect_rows<T>(
         &self,
         range: &RowRange,
@@ -57,7 +58,7 @@ impl RowEngine {
         keep: impl Fn(&[u8], &[u8]) -> StorageResult<T>,
     ) -> StorageResult<Vec<(Vec<u8>, T)>> {
         let mut rows = Vec::new();
-        self.reads().walk(range, &mut |row, value| {
+        self.reads().walk_attributes(range, &mut |row, value| {
             rows.push((row.to_vec(), keep(row, value)?));
             Ok(rows.len() < limit)
         })?;

@@ -2,11 +2,13 @@
 
 use super::RowEngine;
 use super::reclaim::Users;
-use super::store::OrderedStore;
+use super::store::{OrderedStore, Verified};
 use crate::storage::StorageResult;
 
 /// The fixed cost charged for verifying a row, in addition to its bytes.
 const ROW_COST_BYTES: usize = 32;
+/// Sorts after all rows, and starts a position in the value log.
+const AFTER_ROWS: &[u8] = &[0xff];
 
 /// A snapshot of an engine's files, for one verification step. Drop it soon: a B+ tree cannot reuse pages meanwhile.
 pub(crate) struct FileCheck {
@@ -14,22 +16,18 @@ pub(crate) struct FileCheck {
     _user: Users,
 }
 
-pub(crate) struct Verified {
-    /// The cost of the step: the bytes read, plus `ROW_COST_BYTES` per row.
-    pub(crate) bytes: usize,
-    /// The row key at which the next step starts, or `None` after the last row.
-    pub(crate) next: Option<Vec<u8>>,
-}
-
 impl FileCheck {
-    /// Verifies about `bytes_max` bytes of rows, beginning at the row key `start`. The first step passes an empty
-    /// `start`, and also verifies the structure of the files.
+    /// Verifies about `bytes_max` bytes of rows from the position `start`, or after the rows a part of the value log.
+    /// The first step passes an empty `start`, and also verifies the structure of the files.
     pub(crate) fn verify(self, start: &[u8], bytes_max: usize) -> StorageResult<Verified> {
+        if let Some(position) = start.strip_prefix(AFTER_ROWS) {
+            return self.verify_values(position, 0);
+        }
         if start.is_empty() {
             self.files.verify_structure()?;
         }
         let (mut bytes, mut next) = (0, None);
-        self.files.view()?.walk(start.max(&[0][..]), &[0xff], false, &mut |row, value| {
+        self.files.view()?.walk_attributes(start.max(&[0][..]), AFTER_ROWS, false, &mut |row, value| {
             if bytes >= bytes_max {
                 next = Some(row.to_vec());
             } else {
@@ -37,7 +35,12 @@ impl FileCheck {
             }
             Ok(next.is_none())
         })?;
-        Ok(Verified { bytes, next })
+        if next.is_some() { Ok(Verified { bytes, next }) } else { self.verify_values(&[], bytes) }
+    }
+
+    fn verify_values(&self, position: &[u8], row_bytes: usize) -> StorageResult<Verified> {
+        let Verified { bytes, next } = self.files.verify_values(position)?;
+        Ok(Verified { bytes: row_bytes + bytes, next: next.map(|next| [AFTER_ROWS, &next].concat()) })
     }
 }
 

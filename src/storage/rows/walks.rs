@@ -112,7 +112,8 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Visits the keys in a range of positions in order, including hidden and expired ones.
+    /// Visits the keys in a range of positions in order, including hidden and expired ones. A string's row may lack its
+    /// value.
     pub(super) fn walk_run(
         &self,
         reads: &Merged<'_>,
@@ -121,7 +122,9 @@ impl RowEngine {
         visit: &mut VisitPosition<'_>,
     ) -> StorageResult<()> {
         let rows = self.rows_of_run(physical, run);
-        reads.walk(&rows, &mut |row, value| self.visit_position(reads, physical, (row, value), visit))
+        let visit = &mut |row: &[u8], value: &[u8]| self.visit_position(reads, physical, (row, value), visit);
+        // A walk with values reads many of them at once, and leaves them in the page cache.
+        if self.reads_all_values { reads.walk(&rows, visit) } else { reads.walk_attributes(&rows, visit) }
     }
 
     /// Converts a range of positions to a range of rows in SCAN order.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Store;
-use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions};
+use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions, ValueCleaner};
 use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
 
@@ -94,6 +94,10 @@ impl Store {
     /// Returns a job that starts or stops freeing the LSM engine's deleted rows on a full disk. Call it periodically.
     pub(crate) fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
         self.lsm.as_ref()?.reclaim_job(fill)
+    }
+
+    pub(crate) fn value_cleaner(&self) -> Option<ValueCleaner> {
+        self.lsm.as_ref().map(RowEngine::value_cleaner)
     }
 
     /// Estimates the size of `count` elements of the collection at a key. Returns 0 if the key is in memory.

@@ -248,6 +248,9 @@ pub(super) fn engines(out: &mut Writer, server: &Server) {
     out.field("lsm_level0_files_max", demands.iter().map(|it| it.level_0_files).max().unwrap_or(0));
     out.field("lsm_key_directory_bytes", demands.iter().map(|it| it.directory_bytes).sum::<u64>());
     out.field("lsm_key_directories_missing", demands.iter().filter(|it| it.lacks_directory).count());
+    out.field("lsm_value_log_bytes", demands.iter().map(|it| it.value_log_bytes).sum::<u64>());
+    out.field("lsm_value_log_dead_bytes", demands.iter().map(|it| it.dead_value_bytes).sum::<u64>());
+    out.field("lsm_value_log_cleaned_bytes", demands.iter().map(|it| it.cleaned_value_bytes).sum::<u64>());
     out.field("lsm_background_errors", demands.iter().map(|it| it.errors).sum::<u64>());
     out.field(
         "lsm_write_stall_ms",

@@ -109,10 +109,11 @@ impl Compactions {
         pace == Pace::Behind
     }
 
-    pub(super) fn demand(&self, db: &DB) -> Demand {
+    /// The value log's cleaner shares the space of a compaction.
+    pub(super) fn demand(&self, db: &DB, is_cleaning: bool) -> Demand {
         let is_reclaiming = self.ttl_s.lock().is_some();
         let (closed, is_failing) = (property(db, properties::NUM_IMMUTABLE_MEM_TABLE), self.pace(db) == Pace::Failing);
-        let has_work = is_reclaiming || is_compacting(db) || closed > 0;
+        let has_work = is_reclaiming || is_cleaning || is_compacting(db) || closed > 0;
         Demand {
             file_bytes: property(db, properties::TOTAL_SST_FILES_SIZE),
             free_bytes: if has_work && self.geometry.fits_reserve() { self.geometry.compaction_bytes() } else { 0 },

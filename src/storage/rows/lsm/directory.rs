@@ -2,7 +2,8 @@
 //!
 //! A write needs the old row of its key for the key counts, the expiry index and the garbage of a collection. For an
 //! absent key and for a short string, the directory gives the same answer as the row, including the exact expiry. So no
-//! row that an engine writes depends on whether it has a directory, and nothing of the directory is stored.
+//! row that an engine writes depends on whether it has a directory, and nothing of the directory is stored. For a string
+//! in the value log it also has the record's ID, so that neither a read nor the cleaner needs the tree.
 //!
 //! A key is represented by 95 bits of its SipHash under a secret of 128 bits, so clients cannot aim for a collision.
 //! Among a billion keys, a new key meets one with a probability of 2^-65.
@@ -17,7 +18,6 @@ mod table;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
 use parking_lot::{Mutex, RwLock};
@@ -34,11 +34,11 @@ use crate::storage::rows::format::{
     physical_of_key,
 };
 use crate::storage::rows::known::Known;
-use crate::storage::rows::store::{KeyCounts, Rows, VisitRow};
+use crate::storage::rows::store::{KeyCounts, VisitRow};
 use crate::types::UnixMs;
 
-/// An expiry is kept in this many bytes, which reach to the year 10,889.
-const EXPIRY_BYTES: usize = 6;
+/// An expiry or an ID is kept in this many bytes, which reach to the year 10,889.
+const SHORT_BYTES: usize = 6;
 /// A step of the scan ends after this many rows or bytes. Lookups wait while its keys are added.
 const STEP_ROWS: usize = if cfg!(test) { 64 } else { 4096 };
 const STEP_BYTES: usize = 4 << 20;
@@ -46,15 +46,26 @@ const STEP_BYTES: usize = 4 << 20;
 const RACING_KEYS_MAX: usize = 1 << 16;
 /// A scan starts only if the budget has room for the keys, for their size divided by `HEADROOM_DIVISOR`, and for
 /// `HEADROOM_MIN_BYTES`. Otherwise a directory near the limit would be built and dropped in turns.
-const HEADROOM_DIVISOR: u64 = 4;
+const HEADROOM_DIVISOR: u64 = 8;
 const HEADROOM_MIN_BYTES: u64 = if cfg!(test) { 0 } else { 1 << 20 };
+
+/// A number below 2^48.
+type Short = [u8; SHORT_BYTES];
+
+fn to_short(number: u64) -> Option<Short> {
+    if let [0, 0, short @ ..] = number.to_be_bytes() { Some(short) } else { None }
+}
+
+fn from_short([a, b, c, d, e, f]: Short) -> u64 {
+    u64::from_be_bytes([0, 0, a, b, c, d, e, f])
+}
 
 /// The stored attributes of an existing key.
 #[derive(Clone, Copy)]
 enum Entry {
-    String,
-    ExpiringString([u8; EXPIRY_BYTES]),
-    /// The row must be read: it has a collection, a paged string, or an expiry that does not fit.
+    /// A string, with the ID of its record if it is in the value log.
+    String { expires_at: Option<Short>, id: Option<Short> },
+    /// The row must be read: it has a collection, a paged string, or a number that does not fit.
     Other,
 }
 
@@ -63,44 +74,74 @@ impl Entry {
         let Some(meta) = Meta::decode(value).ok().filter(|meta| !meta.shape.is_collection()) else {
             return Self::Other;
         };
-        match meta.expires_at.map(|at| at.0.to_be_bytes()) {
-            None => Self::String,
-            Some([0, 0, time @ ..]) => Self::ExpiringString(time),
-            Some(_) => Self::Other,
+        match [meta.expires_at.map(|at| at.0.cast_unsigned()), meta.logged_id()].map(|number| number.map(to_short)) {
+            [Some(None), _] | [_, Some(None)] => Self::Other,
+            [expires_at, id] => Self::String { expires_at: expires_at.flatten(), id: id.flatten() },
         }
+    }
+
+    fn logged_id(self) -> Option<u64> {
+        if let Self::String { id, .. } = self { id.map(from_short) } else { None }
     }
 }
 
-/// The keys of one database, in a table for each kind of [`Entry`]. A key is in at most one of them.
-struct Keys([Table; 3]);
+/// Where the value of a key is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Whereabouts {
+    Absent,
+    InTree,
+    /// In the value log's record with this ID.
+    Logged(u64),
+    /// Only the row can tell.
+    Unknown,
+}
+
+/// The keys of one database, in a table for each size and kind of [`Entry`]. A key is in at most one of them. The
+/// number of a string's table has the bits `EXPIRES` and `LOGGED`, and its payload has those numbers in that order.
+struct Keys([Table; 5]);
+
+const EXPIRES: usize = 1;
+const LOGGED: usize = 2;
+const OTHERS: usize = 4;
 
 impl Keys {
     fn new(budget: &'static Budget) -> Self {
-        Self([0, EXPIRY_BYTES, 0].map(|payload_bytes| Table::new(payload_bytes, budget)))
+        Self([0, 1, 1, 2, 0].map(|shorts| Table::new(shorts * SHORT_BYTES, budget)))
     }
 
     #[inline]
     fn get(&self, key: Fingerprint) -> Option<Entry> {
-        let [strings, expiring, others] = &self.0;
-        let of_expiring = || expiring.get(key)?.first_chunk().copied().map(Entry::ExpiringString);
-        let found = strings.get(key).map(|_| Entry::String).or_else(of_expiring);
-        found.or_else(|| others.get(key).map(|_| Entry::Other))
+        self.0.iter().enumerate().find_map(|(number, table)| {
+            let payload = table.get(key)?;
+            let expires_at = payload.first_chunk().copied().filter(|_| number & EXPIRES != 0);
+            let id = payload.last_chunk().copied().filter(|_| number & LOGGED != 0);
+            Some(if number == OTHERS { Entry::Other } else { Entry::String { expires_at, id } })
+        })
     }
 
-    fn set(&mut self, key: Fingerprint, entry: Option<Entry>) -> Result<(), Full> {
-        let place = entry.as_ref().map(|entry| match entry {
-            Entry::String => (0, &[][..]),
-            Entry::ExpiringString(time) => (1, &time[..]),
-            Entry::Other => (2, &[][..]),
+    fn logged_id(&self, key: Fingerprint) -> Option<u64> {
+        let payload = self.0[LOGGED].get(key).or_else(|| self.0[LOGGED | EXPIRES].get(key))?;
+        payload.last_chunk().copied().map(from_short)
+    }
+
+    /// Returns the ID of the record that the key had in the value log.
+    fn set(&mut self, key: Fingerprint, entry: Option<Entry>) -> Result<Option<u64>, Full> {
+        let old_id = self.logged_id(key);
+        let place = entry.map(|entry| match entry {
+            Entry::String { expires_at: None, id: None } => (0, 0, [[0; SHORT_BYTES]; 2]),
+            Entry::String { expires_at: Some(at), id: None } => (EXPIRES, 1, [at; 2]),
+            Entry::String { expires_at: None, id: Some(id) } => (LOGGED, 1, [id; 2]),
+            Entry::String { expires_at: Some(at), id: Some(id) } => (LOGGED | EXPIRES, 2, [at, id]),
+            Entry::Other => (OTHERS, 0, [[0; SHORT_BYTES]; 2]),
         });
-        if let Some((number, payload)) = place
-            && !self.0[number].insert(key, payload)?
+        if let Some((number, shorts, payload)) = place
+            && !self.0[number].insert(key, payload[..shorts].as_flattened())?
         {
-            return Ok(());
+            return Ok(old_id);
         }
         let mut others = self.0.iter_mut().enumerate().filter(|(number, _)| place.is_none_or(|it| it.0 != *number));
         others.any(|(_, table)| table.remove(key));
-        Ok(())
+        Ok(old_id)
     }
 }
 
@@ -123,10 +164,22 @@ impl Contents {
         self.end == KEY_ROWS.end
     }
 
-    fn set(&mut self, (physical, key): Place, entry: Option<Entry>, budget: &'static Budget) -> Result<(), Full> {
+    fn set(
+        &mut self,
+        (physical, key): Place,
+        entry: Option<Entry>,
+        budget: &'static Budget,
+    ) -> Result<Option<u64>, Full> {
         let keys = self.databases.entry(physical).or_insert_with(|| Some(Keys::new(budget)));
-        keys.as_mut().map_or(Ok(()), |keys| keys.set(key, entry))
+        keys.as_mut().map_or(Ok(None), |keys| keys.set(key, entry))
     }
+}
+
+/// A row key, with its new value or `None` if it is deleted.
+pub(super) type StoredRow<'r> = (&'r [u8], Option<&'r [u8]>);
+
+fn within<'s, 'r>(rows: &'s [StoredRow<'r>], range: Range<&[u8]>) -> &'s [StoredRow<'r>] {
+    &rows[rows.partition_point(|(row, _)| *row < range.start)..rows.partition_point(|(row, _)| *row < range.end)]
 }
 
 /// A key's database and fingerprint.
@@ -165,39 +218,57 @@ impl Directory {
         Some((physical, Fingerprint::new(hash.h1, hash.h2 as u32)))
     }
 
-    /// Returns the attributes of a row's key, `Some(None)` if the key is absent, or `None` if the row must be read.
+    /// Returns the entry of a row's key, `Some(None)` if the key is absent, or `None` if the row is not covered.
     #[inline]
-    pub(super) fn known(&self, row: &[u8]) -> Option<Option<Known>> {
+    fn entry(&self, row: &[u8]) -> Option<Option<Entry>> {
         physical_of_key(row)?;
         let contents = self.contents.read();
         let contents = contents.as_ref().filter(|contents| *row < contents.end[..])?;
         let (physical, key) = self.locate(row)?;
         let Some(keys) = contents.databases.get(&physical) else { return Some(None) };
-        match keys.as_ref()?.get(key) {
+        Some(keys.as_ref()?.get(key))
+    }
+
+    /// Returns the attributes of a row's key, `Some(None)` if the key is absent, or `None` if the row must be read.
+    #[inline]
+    pub(super) fn known(&self, row: &[u8]) -> Option<Option<Known>> {
+        match self.entry(row)? {
             None => Some(None),
-            Some(Entry::String) => Some(Some(Known::of_string(None))),
-            Some(Entry::ExpiringString([a, b, c, d, e, f])) => {
-                Some(Some(Known::of_string(Some(UnixMs(i64::from_be_bytes([0, 0, a, b, c, d, e, f]))))))
+            Some(Entry::String { expires_at, .. }) => {
+                Some(Some(Known::of_string(expires_at.map(|at| UnixMs(from_short(at).cast_signed())))))
             }
             Some(Entry::Other) => None,
         }
     }
 
-    /// Follows a batch. Call it after the batch is in the database.
-    pub(super) fn note_written(&self, rows: &Rows, removed: &[RowRange]) {
+    #[inline]
+    pub(super) fn whereabouts(&self, row: &[u8]) -> Whereabouts {
+        match self.entry(row) {
+            Some(None) => Whereabouts::Absent,
+            None | Some(Some(Entry::Other)) => Whereabouts::Unknown,
+            Some(Some(entry)) => entry.logged_id().map_or(Whereabouts::InTree, Whereabouts::Logged),
+        }
+    }
+
+    /// Follows a batch, whose sorted `rows` are as the tree stores them. Call it after the batch is in the database.
+    /// Tells `died` the ID of each record in the value log that the rows replace, or `None` if they may replace one.
+    pub(super) fn note_written(&self, rows: &[StoredRow<'_>], removed: &[RowRange], died: &mut dyn FnMut(Option<u64>)) {
         let mut slot = self.contents.write();
-        for range in removed.iter().filter(|range| range.start[..] < *KEY_ROWS.end && *KEY_ROWS.start < range.end[..]) {
+        for range in removed.iter().filter(|range| range.overlaps(KEY_ROWS)) {
             self.note_removed(&mut slot, range);
         }
-        if slot.as_mut().is_some_and(|contents| self.note_rows(contents, rows).is_err()) {
+        if slot.as_mut().is_some_and(|contents| self.note_rows(contents, rows, died).is_err()) {
             give_up(&mut slot);
+        }
+        if slot.is_none() {
+            within(rows, KEY_ROWS).iter().for_each(|_| died(None));
         }
     }
 
     /// An engine removes either all rows or those of one database. Any other range would need a new scan.
     fn note_removed(&self, slot: &mut Option<Contents>, range: &RowRange) {
         let database = physical_of_key(&range.start).filter(|&it| *range == RowRange::with_prefix(key_prefix(it)));
-        if range.start[..] <= *KEY_ROWS.start && *KEY_ROWS.end <= range.end[..] {
+        if range.covers(KEY_ROWS) {
             *slot = self.hasher.map(|_| Contents::up_to(KEY_ROWS.end));
         } else if let (Some(physical), Some(contents)) = (database, &mut *slot) {
             contents.databases.remove(&physical);
@@ -207,17 +278,24 @@ impl Directory {
         }
     }
 
-    fn note_rows(&self, contents: &mut Contents, rows: &Rows) -> Result<(), Full> {
-        let within = |range: Range<&[u8]>| rows.range::<[u8], _>((Included(range.start), Excluded(range.end)));
-        let flushed = within(DATABASE_GARBAGE_ROWS).filter(|(_, value)| value.is_some());
+    fn note_rows(
+        &self,
+        contents: &mut Contents,
+        rows: &[StoredRow<'_>],
+        died: &mut dyn FnMut(Option<u64>),
+    ) -> Result<(), Full> {
+        let flushed = within(rows, DATABASE_GARBAGE_ROWS).iter().filter(|(_, value)| value.is_some());
         contents.databases.extend(flushed.filter_map(|(row, _)| Some((flushed_database(row)?, None))));
-        for (row, value) in within(KEY_ROWS) {
-            let entry = value.as_deref().map(Entry::of);
-            if *row >= contents.end {
+        for &(row, value) in within(rows, KEY_ROWS) {
+            let entry = value.map(Entry::of);
+            if *row >= contents.end[..] {
+                died(None);
                 contents.racing.take_if(|racing| racing.len() == RACING_KEYS_MAX);
-                contents.racing.iter_mut().for_each(|racing| racing.push((row.clone(), entry)));
-            } else if let Some(place) = self.locate(row) {
-                contents.set(place, entry, self.budget)?;
+                contents.racing.iter_mut().for_each(|racing| racing.push((row.to_vec(), entry)));
+            } else if let Some(place) = self.locate(row)
+                && let Some(id) = contents.set(place, entry, self.budget)?
+            {
+                died(Some(id));
             }
         }
         Ok(())
@@ -231,9 +309,9 @@ impl Directory {
         self.contents.read().as_ref().map_or_else(|| self.would_fit(counts), |contents| !contents.is_complete())
     }
 
-    fn would_fit(&self, KeyCounts { keys, expires }: KeyCounts) -> bool {
-        let [plain, expiring] = [0, EXPIRY_BYTES].map(|payload_bytes| Table::entry_max_bytes(payload_bytes) as u64);
-        let bytes = keys * plain + expires * (expiring - plain);
+    fn would_fit(&self, KeyCounts { keys, expires, logged }: KeyCounts) -> bool {
+        let [plain, longer] = [0, SHORT_BYTES].map(|payload_bytes| Table::entry_max_bytes(payload_bytes) as u64);
+        let bytes = keys * plain + (expires + logged.min(keys)) * (longer - plain);
         let bytes = usize::try_from(bytes + bytes / HEADROOM_DIVISOR + HEADROOM_MIN_BYTES);
         self.hasher.is_some() && bytes.is_ok_and(|bytes| self.budget.fits(bytes))
     }
@@ -250,7 +328,7 @@ impl Directory {
             let racing = racing.iter().filter(|(row, _)| *row < step.end);
             let racing = racing.filter_map(|(row, entry)| Some((self.locate(row)?, *entry)));
             let mut changes = step.keys.into_iter().map(|(place, entry)| (place, Some(entry))).chain(racing);
-            match changes.try_for_each(|(place, entry)| contents.set(place, entry, self.budget)) {
+            match changes.try_for_each(|(place, entry)| contents.set(place, entry, self.budget).map(drop)) {
                 Ok(()) => contents.end.clone_from(&step.end),
                 Err(Full) => give_up(&mut slot),
             }

@@ -12,6 +12,8 @@ pub(super) const LEVEL_0_TRIGGER: u64 = 4;
 const MIB: u64 = 1 << 20;
 const DISK_FRACTION: u64 = 32;
 const DISK_MIN_BYTES: u64 = 256 * MIB;
+/// A file of the value log takes about the log's size divided by this.
+const VALUE_FILES: u64 = 32;
 
 #[derive(Clone, Copy)]
 pub(super) struct Geometry {
@@ -39,6 +41,18 @@ impl Geometry {
 
     pub(super) fn memtable_bytes(self) -> u64 {
         (self.room_bytes / 16).min(28 * MIB)
+    }
+
+    /// Returns the size at which a new file of a value log is sealed. Large files need fewer descriptors, but each is
+    /// on the disk twice while it is cleaned, and the last is read at a start.
+    pub(super) fn value_file_bytes(self, log_bytes: u64) -> u64 {
+        let least_bytes = if cfg!(test) { 32 << 10 } else { self.memtable_bytes() };
+        (log_bytes / VALUE_FILES).clamp(least_bytes, self.value_file_max_bytes() / 2)
+    }
+
+    /// Returns the size at which a file of the value log takes no more of a batch.
+    pub(super) fn value_file_max_bytes(self) -> u64 {
+        (self.room_bytes / 4).min(256 * MIB)
     }
 
     /// Returns the number of level 0 files at which writes wait, chosen so that their compaction fits in `free_bytes`.

@@ -28,7 +28,7 @@ use super::mapping::Mapping;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::hash::cpu::prefetch;
 use crate::storage::keyed_hash::keyed_hash;
-use crate::storage::rows::format::ROW_KEY_MAX_BYTES;
+use crate::storage::rows::format::{ROW_KEY_MAX_BYTES, physical_of_key};
 
 /// Number of independently locked parts of the cache.
 const STRIPES: usize = 64;
@@ -36,7 +36,10 @@ const STRIPES: usize = 64;
 const STRIPE_MIN_BYTES: usize = 16 << 10;
 /// Maximum length of a cached value. Large enough for the nodes of counted trees.
 const VALUE_MAX_BYTES: usize = 2048;
-/// A value up to this size gets no spare capacity. A longer one's capacity is rounded up to a multiple of twice this,
+/// A value that no other cache has may be this long, if it takes at most its stripe's size divided by `LONG_DIVISOR`.
+const LONG_MAX_BYTES: usize = 48 << 10;
+const LONG_DIVISOR: usize = 7;
+/// A key's row, or a value up to this size, gets no spare capacity. Another one's capacity is rounded up to a multiple of twice this,
 /// so that a growing tree node can be updated in place.
 const EXACT_MAX_BYTES: usize = 512;
 /// The value length that marks an absent row.
@@ -78,13 +81,15 @@ impl Owner {
 pub(super) struct RowCache {
     /// Empty if the cache is disabled.
     stripes: Vec<Mutex<Stripe>>,
+    long_max_bytes: usize,
 }
 
 impl RowCache {
     /// Creates a cache of at most `bytes`. It is disabled if that is too small, or the memory cannot be mapped.
     pub(super) fn new(bytes: usize) -> Self {
         let stripes: Option<Vec<_>> = (0..STRIPES).map(|_| Stripe::new(bytes / STRIPES).map(Mutex::new)).collect();
-        Self { stripes: stripes.unwrap_or_default() }
+        let long_max_bytes = stripes.as_ref().map_or(0, |_| (bytes / STRIPES / LONG_DIVISOR).min(LONG_MAX_BYTES));
+        Self { stripes: stripes.unwrap_or_default(), long_max_bytes }
     }
 
     pub(super) fn capacity_bytes(&self) -> usize {
@@ -135,9 +140,23 @@ impl RowCache {
 
     /// Caches a row's value, or its absence if `value` is `None`.
     pub(super) fn set(&self, owner: Owner, row: &[u8], value: Option<&[u8]>) {
+        self.set_up_to(owner, row, value, VALUE_MAX_BYTES);
+    }
+
+    /// Returns the length of the longest value that [`Self::set_long`] caches.
+    pub(super) fn long_max_bytes(&self) -> usize {
+        self.long_max_bytes
+    }
+
+    /// Like `set`, for a key's row that was read past all other caches.
+    pub(super) fn set_long(&self, owner: Owner, row: &[u8], value: &[u8]) {
+        self.set_up_to(owner, row, Some(value), self.long_max_bytes);
+    }
+
+    fn set_up_to(&self, owner: Owner, row: &[u8], value: Option<&[u8]>, max_bytes: usize) {
         let key = Key::new(owner, row);
         if let Some(stripe) = self.stripes.get(key.stripe()) {
-            stripe.lock().set(&key, value);
+            stripe.lock().set(&key, value, max_bytes);
         }
     }
 }
@@ -293,9 +312,9 @@ impl Stripe {
         None
     }
 
-    fn set(&mut self, key: &Key<'_>, value: Option<&[u8]>) {
+    fn set(&mut self, key: &Key<'_>, value: Option<&[u8]>, max_bytes: usize) {
         let (found, bytes) = (self.find(key), value.map_or(0, <[u8]>::len));
-        if bytes > VALUE_MAX_BYTES || key.row.len() > ROW_KEY_MAX_BYTES {
+        if bytes > max_bytes || key.row.len() > ROW_KEY_MAX_BYTES {
             if let Some(found) = found {
                 self.memory.bytes_mut()[found.slot..found.slot + SLOT_BYTES].fill(0);
             }
@@ -328,7 +347,7 @@ impl Stripe {
 
     /// Adds a record without its value, points the slot at it, and returns its offset.
     fn append(&mut self, key: &Key<'_>, (slot, ring): (usize, usize), value_bytes: usize) -> usize {
-        let wanted = if value_bytes <= EXACT_MAX_BYTES {
+        let wanted = if value_bytes <= EXACT_MAX_BYTES || physical_of_key(key.row).is_some() {
             value_bytes
         } else {
             value_bytes.next_multiple_of(2 * EXACT_MAX_BYTES)

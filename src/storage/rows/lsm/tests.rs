@@ -19,7 +19,7 @@ fn a_sync_does_not_wait_for_what_is_written_meanwhile() {
     let closed = AtomicU64::new(7);
     let mut looks = 0;
     // Two memtables are always unflushed: each time one is flushed, another is sealed.
-    wait_until_flushed(&closed, 7, &mut || {
+    flush::wait_until_flushed(&closed, 7, FLUSH_TIMEOUT, &mut || {
         looks += 1;
         assert!(looks <= 4, "both are in files");
         closed.fetch_add(1, Ordering::Relaxed);

@@ -1,17 +1,20 @@
 //! Reads from an LSM engine, sped up by the row cache, the key directory and known runs of tombstones (`gaps`).
 
+use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier};
 
-use super::directory::Directory;
+use super::directory::{Directory, Whereabouts};
 use super::gaps::Gaps;
 use super::row_cache::{Owner, RowCache};
+use super::value_log::{ValueLog, is_read_again, logged_id};
 use crate::fail_point;
 use crate::storage::rows::damage::DamageReport;
-use crate::storage::rows::format::{RowRange, after_row, is_of_expiry_index};
-use crate::storage::rows::store::{Rows, StoreView, VisitRow};
+use crate::storage::rows::format::{KEY_ROWS, RowRange, after_row, is_of_expiry_index};
+use crate::storage::rows::store::{DirectRead, Rows, StoreView, VisitRow};
 use crate::storage::{StorageError, StorageResult};
 
 /// A run of this many tombstones is recorded as a gap. Skipping them costs about as much as a few seeks.
@@ -62,7 +65,7 @@ impl ReadCaches {
         }
     }
 
-    /// Runs `write`, which must write this batch to the database, and updates the caches to match.
+    /// Runs `write`, which must write this batch to the database and the key directory, and updates the caches to match.
     pub(super) fn write(
         &self,
         rows: &Rows,
@@ -103,19 +106,27 @@ fn memory_options() -> ReadOptions {
 /// A view of the live database. It needs no snapshot, because nothing is written while a command's view is alive.
 pub(super) struct LsmView<'a> {
     pub(super) db: &'a DB,
-    pub(super) shortcuts: &'a ReadCaches,
-    pub(super) directory: &'a Directory,
+    pub(super) values: &'a ValueLog,
+    pub(super) shortcuts: &'a Arc<ReadCaches>,
+    pub(super) directory: &'a Arc<Directory>,
     pub(super) damage: &'a DamageReport,
 }
 
 impl StoreView for LsmView<'_> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        self.damage.watch(self.get_with(row, true, found).map_err(StorageError::from))
+        self.damage.watch(self.get_with(row, Wanted::Value, true, found))
     }
 
     fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
-        let read = self.get_with(row, false, found);
-        !read.is_err_and(|error| error.kind() == ErrorKind::Incomplete)
+        !needs_disk(&self.get_with(row, Wanted::Value, false, found))
+    }
+
+    fn get_attributes(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
+        self.damage.watch(self.get_with(row, Wanted::Attributes, true, found))
+    }
+
+    fn attributes_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
+        !needs_disk(&self.get_with(row, Wanted::Attributes, false, found))
     }
 
     fn begins_in_memory(&self, range: &RowRange) -> bool {
@@ -125,6 +136,14 @@ impl StoreView for LsmView<'_> {
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
+        if end <= KEY_ROWS.start || KEY_ROWS.end <= start {
+            return self.walk_attributes(start, end, reverse, visit);
+        }
+        let stubs = |start: &[u8], visit: &mut VisitRow<'_>| self.walk_attributes(start, end, reverse, visit);
+        self.damage.watch(self.values.files().walk(start, reverse, &stubs, visit))
+    }
+
+    fn walk_attributes(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         let mut rest = RowRange { start: start.to_vec(), end: end.to_vec() };
         loop {
             let Some(part) = self.shortcuts.gaps.lock().take_part(&mut rest, reverse) else { return Ok(()) };
@@ -135,25 +154,88 @@ impl StoreView for LsmView<'_> {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Value,
+    /// A stub will do.
+    Attributes,
+}
+
+fn needs_disk(read: &StorageResult<()>) -> bool {
+    match read {
+        Err(StorageError::Lsm(error)) => error.kind() == ErrorKind::Incomplete,
+        Err(StorageError::Io(error)) => error.kind() == io::ErrorKind::WouldBlock,
+        _ => false,
+    }
+}
+
 impl LsmView<'_> {
-    fn get_with(&self, row: &[u8], may_wait: bool, found: &mut dyn FnMut(&[u8])) -> Result<(), rocksdb::Error> {
+    fn get_with(&self, row: &[u8], wanted: Wanted, may_wait: bool, found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         let shortcuts = self.shortcuts;
         if let Some(value) = shortcuts.rows.get(shortcuts.owner(), row) {
             value.as_deref().into_iter().for_each(found);
             return Ok(());
         }
-        if let Some(None) = self.directory.known(row) {
-            return Ok(());
-        }
         let writes = shortcuts.writes.load(Ordering::Acquire);
-        let read = self.db.get_pinned_opt(row, if may_wait { &shortcuts.options } else { &shortcuts.memory_options });
-        if may_wait {
-            fail_point::reach_read(row);
+        let mut conclude = |value: Option<&[u8]>| {
+            if may_wait {
+                fail_point::reach_read(row);
+            }
+            if value.is_none_or(|value| logged_id(row, value).is_none()) {
+                shortcuts.unless_written_since(writes, || shortcuts.cache(shortcuts.owner(), row, value));
+            }
+            value.into_iter().for_each(&mut *found);
+            Ok(())
+        };
+        let id = match self.directory.whereabouts(row) {
+            Whereabouts::Absent => return Ok(()),
+            Whereabouts::Logged(id) if wanted == Wanted::Value => id,
+            _ => {
+                let options = if may_wait { &shortcuts.options } else { &shortcuts.memory_options };
+                let value = self.db.get_pinned_opt(row, options)?;
+                let Some(id) =
+                    value.as_ref().filter(|_| wanted == Wanted::Value).and_then(|value| logged_id(row, value))
+                else {
+                    return conclude(value.as_deref());
+                };
+                id
+            }
+        };
+        if !may_wait && fail_point::wants_read(row) {
+            return Err(io::Error::from(io::ErrorKind::WouldBlock).into());
         }
-        let value = read?;
-        shortcuts.unless_written_since(writes, || shortcuts.cache(shortcuts.owner(), row, value.as_deref()));
-        value.as_deref().into_iter().for_each(found);
-        Ok(())
+        match self.values.files().read(id, row, may_wait) {
+            Ok(value) => conclude(Some(&value)),
+            // Only a prefetch runs beside a write, after which the cleaner may have dropped the record.
+            Err(_) if shortcuts.writes.load(Ordering::Acquire) != writes => {
+                Err(io::Error::from(io::ErrorKind::WouldBlock).into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Needs the key directory, by which the row is cached unless this very key is written meanwhile.
+    pub(super) fn direct_read(&self, row: &[u8]) -> Option<DirectRead> {
+        let Whereabouts::Logged(id) = self.directory.whereabouts(row) else { return None };
+        let (block, max_bytes) = (self.values.files().block_of(id, false).ok()?, self.shortcuts.rows.long_max_bytes());
+        let file = block.direct_file()?;
+        if block.bytes() > max_bytes || is_read_again(&block) || fail_point::wants_read(row) {
+            return None;
+        }
+        let (range, row) = (block.range.clone(), row.to_vec());
+        let (caches, directory) = (Arc::clone(self.shortcuts), Arc::clone(self.directory));
+        let accept = Box::new(move |bytes: &[u8]| {
+            let Some(value) = block.value_in(bytes, id, &row).ok().filter(|it| it.len() <= max_bytes) else {
+                return false;
+            };
+            let _unchanged = caches.writing.read();
+            let is_current = directory.whereabouts(&row) == Whereabouts::Logged(id);
+            if is_current {
+                caches.rows.set_long(caches.owner(), &row, &value);
+            }
+            is_current
+        });
+        Some(DirectRead { file, range, accept })
     }
 
     /// Visits the rows of a range, and records any gaps between them. Returns false if `visit` stopped the scan.
@@ -235,7 +317,7 @@ fn step(rows: &mut DBRawIterator<'_>, reverse: bool) {
 }
 
 /// Visits the rows between two bounds, without using the gaps.
-pub(in crate::storage::rows) fn walk_rows(
+pub(super) fn walk_rows(
     db: &DB,
     options: ReadOptions,
     bounds: (&[u8], &[u8]),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::storage::rows::lsm::mapping::Mapping;
 
 /// The directories may take the memory that is not set aside for the hash engine, divided by this.
-const SHARE_DIVISOR: u64 = 4;
+const SHARE_DIVISOR: u64 = 3;
 /// The directories shrink to keep the process's memory divided by this free.
 const FREE_DIVISOR: u64 = 8;
 
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn the_limit_yields_to_maxmemory_and_to_a_lack_of_free_memory() {
-        for (maxmemory, available, limit) in [(0, 700, 200), (400, 700, 100), (900, 700, 0), (0, 150, 50), (0, 60, 0)] {
+        for (maxmemory, available, limit) in [(0, 700, 266), (500, 700, 100), (900, 700, 0), (0, 150, 50), (0, 60, 0)] {
             assert_eq!(limit_bytes(800, maxmemory, available), limit, "{maxmemory} {available}");
         }
     }

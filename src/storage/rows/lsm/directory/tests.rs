@@ -7,13 +7,14 @@ use rocksdb::{PerfContext, PerfMetric};
 
 use super::*;
 use crate::storage::rows::format::{KeyOrder, Shape, collection_body, key_row};
+use crate::storage::rows::store::Rows;
 use crate::storage::rows::tests::{NOW, at, sync};
 use crate::storage::rows::{RowEngine, RowOptions, ValuePart};
 use crate::storage::{Address, Engine, Expiry};
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot};
 
-const NO_KEYS: KeyCounts = KeyCounts { keys: 0, expires: 0 };
+const NO_KEYS: KeyCounts = KeyCounts { keys: 0, expires: 0, logged: 0 };
 const EXPIRIES: [i64; 7] = [i64::MIN, -1, 0, 1_800_000_000_000, (1 << 48) - 1, 1 << 48, i64::MAX];
 
 fn row(physical: u64, number: u64) -> Vec<u8> {
@@ -40,14 +41,17 @@ impl Followed {
                 None => files.remove(&row),
             };
         }
-        self.directory.note_written(rows, removed);
+        let stored = Vec::from_iter(rows.iter().map(|(row, value)| (&row[..], value.as_deref())));
+        self.directory.note_written(&stored, removed, &mut |_| {});
     }
 
     fn write_randomly(&self, rng: &mut Rng, count: u64) {
         let change = |_| {
-            let shape = [Shape::Bytes, Shape::Bytes, Shape::Int, Shape::Hash, Shape::Paged][rng.below(5) as usize];
+            let shape = [Shape::Bytes, Shape::Logged, Shape::Int, Shape::Hash, Shape::Paged][rng.below(5) as usize];
             let (expires_at, body) = (EXPIRIES.get(rng.below(12) as usize).copied().map(UnixMs), collection_body(1, 1));
-            let value = (rng.below(4) > 0).then(|| Meta { expires_at, ..Meta::new(shape, b"", &body) }.encode());
+            let id = ({ *rng }.next_u64() >> 16).to_be_bytes();
+            let body = if shape == Shape::Logged { &id[..] } else { &body };
+            let value = (rng.below(4) > 0).then(|| Meta { expires_at, ..Meta::new(shape, b"", body) }.encode());
             (row(rng.below(3), rng.below(300)), value)
         };
         self.write(&(0..count).map(change).collect(), &[]);
@@ -74,6 +78,14 @@ impl Followed {
             let answer = self.directory.known(row).inspect(|&known| assert_eq!(parts(known), parts(stored)));
             let is_plain = |it: Known| it.collection.is_none() && it.expires_at.is_none_or(|at| at.0 >> 48 == 0);
             assert!(answer.is_some() || !self.directory.is_complete() || !stored.is_none_or(is_plain));
+            let expected = match self.files.borrow().get(row) {
+                _ if answer.is_none() => Whereabouts::Unknown,
+                None => Whereabouts::Absent,
+                Some(value) => {
+                    Meta::decode(value).unwrap().logged_id().map_or(Whereabouts::InTree, Whereabouts::Logged)
+                }
+            };
+            assert_eq!(self.directory.whereabouts(row), expected);
             answer.is_some()
         };
         (0..900).map(|number| row(number / 300, number % 300)).filter(answered).count()
@@ -111,7 +123,7 @@ fn a_scan_amid_writes_and_removed_ranges_gives_only_true_answers() {
 fn a_directory_that_does_not_fit_is_dropped_and_returns_with_the_memory() {
     static BUDGET: Budget = Budget::new();
     let (followed, rng) = (Followed::new(&BUDGET, true), &mut Rng::new(1));
-    let many = KeyCounts { keys: 10_000, expires: 0 };
+    let many = KeyCounts { keys: 10_000, ..NO_KEYS };
     BUDGET.set_limit(20_000);
     followed.write_randomly(rng, 2000);
     assert_eq!((followed.check(), BUDGET.used_bytes()), (0, 0));
@@ -167,7 +179,8 @@ fn fingerprints_depend_on_the_secret() {
 
 fn open(path: &Path, has_directory: bool) -> RowEngine {
     let lsm_directory_secret = has_directory.then_some([3, 4]);
-    let options = RowOptions { lsm_directory_secret, overlay_rows: Some(20), ..RowOptions::default() };
+    let options =
+        RowOptions { lsm_directory_secret, lsm_logs_values: || false, overlay_rows: Some(20), ..RowOptions::default() };
     RowEngine::open_lsm_with(path, &options).unwrap()
 }
 
