@@ -53,7 +53,7 @@ pub(crate) const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
 /// How long a request waits at a migration's target for the imminent hand-over of its slot, before it tries the source.
 pub(crate) const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long a command waits for keys or slots that a transaction has locked, before it fails with a retryable error.
-/// The wait may be extended while transactions make progress.
+/// The wait is extended unless a lock on the shard has been idle for as long.
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
 /// Maximum time without progress or lock renewal after which a cross-shard transaction counts as abandoned.

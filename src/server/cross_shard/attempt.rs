@@ -141,13 +141,16 @@ impl Attempt {
 
     /// Aborts the attempt. Waits at most `ABORT_WAIT_MAX`; a slower shard gets its `Abort` in the background.
     pub(super) async fn abort(self) {
-        let Self { routes, id, abortable, .. } = self;
+        let Self { routes, id, abortable, renewing, .. } = self;
         if abortable.is_empty() {
             return;
         }
+        // An `Abort` can take seconds on a full link, and its locks must not count as stuck meanwhile.
+        renewing.set_scope(Some(abortable.clone()));
         let calls: Vec<(ShardId, Call)> = abortable.into_iter().map(|it| (it, Step::Abort { id }.into())).collect();
         let aborting = runtime::spawn(async move {
             routes.call_all(calls, until(clock::instant() + FORWARD_TIMEOUT), None).await;
+            drop(renewing);
         });
         let _ = tokio::time::timeout(ABORT_WAIT_MAX, aborting).await;
     }

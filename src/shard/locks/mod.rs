@@ -90,8 +90,6 @@ struct Known {
     locks: Locks,
     /// When each transaction last advanced or was renewed on this replica.
     advanced_at: BTreeMap<TransactionId, Instant>,
-    /// When a driver last renewed locks here.
-    renewed_at: Option<Instant>,
     /// When a transaction last committed here.
     committed_at: Option<Instant>,
     /// Incremented by each commit and each restored snapshot.
@@ -138,20 +136,15 @@ impl Locking {
     /// Records that a transaction's driver is still active.
     pub(crate) fn renew(&self, id: TransactionId) {
         self.trials.renew(id);
-        let Known { advanced_at, renewed_at, .. } = &mut *self.known.write();
-        advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
-    }
-
-    /// Returns whether a transaction was recently renewed or committed and none is stuck. If so, commands keep waiting.
-    pub(super) fn is_making_progress(&self) -> bool {
-        let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
-        (is_renewed || self.has_recent_commit()) && !self.has_stuck_lock()
+        self.known.write().advanced_at.entry(id).and_modify(|at| *at = clock::instant());
     }
 
     pub(crate) fn has_recent_commit(&self) -> bool {
         self.known.read().committed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX)
     }
 
+    /// Returns whether a lock's holder has neither advanced nor been renewed for `LOCK_WAIT_MAX`. Until then, commands
+    /// keep waiting. A lack of commits proves nothing, because a step can take seconds in a slow log.
     pub(crate) fn has_stuck_lock(&self) -> bool {
         self.open_transactions(LOCK_WAIT_MAX).iter().any(|it| !it.slots.is_empty())
     }

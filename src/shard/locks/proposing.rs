@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::call::{Response, Steps};
 use super::command::{Command, INVALID};
+use super::is_held_up;
 use super::line::{EarlyRelease, Mode, Ticket};
 use super::names::{LockName, LockNames};
 use super::pending::PendingSteps;
@@ -355,7 +356,7 @@ impl StepAdmission<'_> {
         // The shard's time is ahead of the clock and can be set back only while nothing is locked, so wait for that.
         while shard.time.is_ahead_of(clock::now()) {
             if clock::instant() >= until || !shard.is_leader() {
-                return Err(self.busy());
+                return Err(self.busy(false));
             }
             tokio::time::sleep(TICK).await;
         }
@@ -364,9 +365,9 @@ impl StepAdmission<'_> {
         drop(turn);
         if matches!(mode, Mode::Ranked(own) if ticket.awaited > own && !ticket.is_granted()) {
             let awaited = ticket.awaited;
-            return Err(if awaited == Rank::UNRANKED { self.busy() } else { Response::Outranked(awaited.number) });
+            return Err(if awaited == Rank::UNRANKED { self.occupied() } else { Response::Outranked(awaited.number) });
         }
-        let ticket = wait_for_turn(shard, ticket, mode, until, is_brief).await.ok_or_else(|| self.busy())?;
+        let ticket = wait_for_turn(shard, ticket, mode, until, is_brief).await.ok_or_else(|| self.occupied())?;
         // A slot's hand-over may have been ahead in the line, so check ownership again.
         let given = lacking();
         if given.is_empty() { Ok(Some(ticket)) } else { Err(shard.moved_slots(given)) }
@@ -394,11 +395,18 @@ impl StepAdmission<'_> {
         wanted
     }
 
-    fn busy(&self) -> Response {
+    /// Returns the response to steps that others keep from their locks. It extends the driver's deadline, unless a lock
+    /// is stuck or the shard cannot apply the steps that are ahead.
+    fn occupied(&self) -> Response {
+        let locks = &self.shard.locks;
+        self.busy(!locks.has_stuck_lock() && (locks.has_recent_commit() || !is_held_up(self.shard)))
+    }
+
+    fn busy(&self, is_making_progress: bool) -> Response {
         if !self.shard.is_leader() {
             return self.shard.not_leading();
         }
-        if self.shard.locks.is_making_progress() {
+        if is_making_progress {
             return Response::Occupied;
         }
         let answers = vec![Answer::Busy { epoch: self.shard.locks.epoch() }; self.steps.len()];

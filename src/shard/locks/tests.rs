@@ -269,6 +269,23 @@ async fn a_trial_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_driver_runs_out_of_time_only_behind_a_stuck_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open(dir.path(), EngineKind::Hash).await;
+    let try_lock = || shard.participate(Step::Lock { id: id(2), slots: slots() }.into());
+    // A `Lock` that is still in the log has only its ticket: the shard shows no lock, renewal or commit.
+    let ticket = shard.locks.take_ticket(vec![LockName::of_slot(slots()[0])], Mode::Exclusive);
+    assert_eq!(try_lock().await, Response::Occupied);
+    drop(ticket);
+    lock(&shard, 1).await;
+    shard.locks.known.write().advanced_at.insert(id(1), clock::instant().checked_sub(LOCK_WAIT_MAX).unwrap());
+    assert!(matches!(try_lock().await, Response::Stepped { answers, .. } if answers == [Answer::Busy { epoch: 0 }]));
+    shard.locks.renew(id(1));
+    assert_eq!(try_lock().await, Response::Occupied);
+    close(shard).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lock_does_not_overtake_a_waiting_write() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Hash).await;
@@ -280,8 +297,9 @@ async fn a_lock_does_not_overtake_a_waiting_write() {
         async move { lock(&shard, 2).await }
     });
     until_waits(&shard, 2).await;
+    shard.locks.renew(id(1));
     let impatient = shard.participate(Step::Lock { id: id(3), slots: slots() }.into()).await;
-    assert!(matches!(&impatient, Response::Stepped { answers, .. } if *answers == [Answer::Busy { epoch: 0 }]));
+    assert_eq!(impatient, Response::Occupied);
     take(&shard, Step::Release { id: id(1), time, slots: slots() }).await;
     let time = second.await.unwrap();
     prepare(&shard, 2, &["INCR k"]).await;

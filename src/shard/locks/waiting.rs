@@ -39,7 +39,7 @@ impl Shard {
             .with_locks(|locks| locks.transactions().filter(|it| matters(&it.work)).map(|it| it.id).collect());
         loop {
             self.locks.with_locks(|locks| ids.retain(|id| locks.get(*id).is_some_and(|it| it.phase.is_prepared())));
-            if ids.is_empty() || (clock::instant() >= until && !self.locks.is_making_progress()) {
+            if ids.is_empty() || (clock::instant() >= until && self.locks.has_stuck_lock()) {
                 return ids.is_empty();
             }
             self.locks.hasten_commits();
@@ -70,14 +70,14 @@ pub(super) async fn wait_for_turn(
         return Some(ticket);
     }
     // Only shared waiters extend their wait. Any other waiter may hold locks, so it times out and retries.
-    let is_patient = || mode == Mode::Shared && shard.locks.is_making_progress();
+    let is_patient = || mode == Mode::Shared && !shard.locks.has_stuck_lock();
     if clock::instant() >= until && !is_patient() {
         return None;
     }
     let time_is_over = async {
         tokio::time::sleep_until(until.into()).await;
         while is_patient() {
-            tokio::time::sleep(LOCK_WAIT_MAX).await;
+            tokio::time::sleep(LOCK_WAIT_MAX / 5).await;
         }
     };
     shard.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);

@@ -306,7 +306,7 @@ impl Shard {
             let mut ticket = None;
             if must_wait {
                 let until = *deadline.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
-                if clock::instant() < until || self.locks.is_making_progress() {
+                if clock::instant() < until || !self.locks.has_stuck_lock() {
                     let turn = self.wait_in_line(batch.lock_names(), Mode::Shared, until);
                     let Some(turn) = Box::pin(unless_left(self, batch, mailbox, turn)).await else {
                         return Executed::Refused(CLIENT_LEFT);

@@ -16,8 +16,8 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
 
-/// How long a WATCH waits for a locked key, extended while the shard's transactions make progress. After that the watch
-/// starts anyway, and its EXEC may get nil.
+/// How long a WATCH waits for a locked key, extended unless the shard has a stuck lock. After that the watch starts
+/// anyway, and its EXEC may get nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The limit of that extension. A WATCH does not notice that its client has left, and another node waits five seconds.
 const EXTENDED_WATCH_WAIT_MAX: Duration = Duration::from_secs(4);

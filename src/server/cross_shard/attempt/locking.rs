@@ -104,7 +104,8 @@ impl Attempt {
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
         }
         if !self.is_in_trial {
-            self.renewing.set_scope(Some(self.held.keys().chain(&round.lock).copied().into_set()));
+            self.renewing
+                .set_scope(Some(self.held.keys().chain(&round.lock).chain(&round.release).copied().into_set()));
         }
         let begun = clock::instant();
         let mut patience = step_patience();
