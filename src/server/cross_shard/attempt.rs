@@ -24,6 +24,11 @@ use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for this one's locks to be released.
 const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
+/// A wait that times out loses its place in the lock queue, so on slow links a transaction would starve. There a wait
+/// lasts this many rounds, which is enough for several transactions ahead.
+const WAIT_ROUNDS: u32 = 32;
+/// The limit of such a wait, because the driver notices a departed client only between attempts.
+const SLOW_WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Held {
@@ -42,6 +47,8 @@ pub(super) struct Attempt {
     pub(super) deadline: Instant,
     /// Limit on each wait in a shard's lock queue.
     pub(super) wait_max: Duration,
+    /// The longest round of the transaction, without its wait, that has met the lock of an active transaction.
+    pub(super) slowest_round: Duration,
     /// How long the attempt keeps its locks while a shard is silent. Set only for pipelines of single-slot requests.
     pub(super) lag_max: Option<Duration>,
     /// A shard has rejected the `Prepare`, because it would have had to wait for a newer transaction (`ids.rs`).
@@ -79,6 +86,7 @@ impl Attempt {
             id,
             deadline,
             wait_max: Duration::MAX,
+            slowest_round: Duration::ZERO,
             lag_max: None,
             begun: clock::instant(),
             marked: Vec::new(),
@@ -130,7 +138,11 @@ impl Attempt {
     /// The deadline is meant to limit only the wait for locks.
     fn excuse(&mut self, begun: Instant, wait_ms: u64, responses: &[(ShardId, Response)]) {
         if !responses.iter().any(|(_, it)| matches!(it, Response::Unknown | Response::NotLeader(_))) {
-            self.deadline += begun.elapsed().saturating_sub(Duration::from_millis(wait_ms));
+            let round = begun.elapsed().saturating_sub(Duration::from_millis(wait_ms));
+            self.deadline += round;
+            if responses.iter().any(|(_, it)| *it == Response::Occupied) {
+                self.slowest_round = self.slowest_round.max(round);
+            }
         }
     }
 
@@ -158,7 +170,8 @@ impl Attempt {
     /// Returns how long a step may wait in a shard's lock queue. While the attempt holds locks, which block other
     /// requests, the wait is at most `holding_max`.
     fn wait_ms(&self, holding_max: Duration) -> u64 {
-        let left = self.deadline.saturating_duration_since(clock::instant()).min(self.wait_max);
+        let wait_min = (WAIT_ROUNDS * self.slowest_round).min(SLOW_WAIT_MAX);
+        let left = self.deadline.saturating_duration_since(clock::instant()).max(wait_min).min(self.wait_max);
         let wait = if self.held.is_empty() { left } else { left.min(holding_max) };
         u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
     }

@@ -12,8 +12,8 @@ use crate::clock;
 /// The extra time is this multiple of the mean duration: the last transaction in a lock queue waits about twice the
 /// mean, and may spend only half of a time limit waiting.
 const FACTOR: u32 = 4;
-/// An attempt that holds locks waits at most a second in a lock queue anyway, so more would only delay requests when a
-/// shard is lost.
+/// An attempt that holds locks normally waits at most a second in a lock queue, so more would only delay requests when
+/// a shard is lost.
 const EXTRA_MAX: Duration = Duration::from_millis(1500);
 /// The mean is discarded if no attempt has succeeded for this long.
 const MEAN_LASTS: Duration = Duration::from_secs(2);

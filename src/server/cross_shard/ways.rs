@@ -127,7 +127,7 @@ pub(super) async fn drive(
         hints: RetryHints::default(),
     };
     let (mut rounds, begun, mut was_lost) = (Rounds::default(), clock::instant(), false);
-    let mut outranked = 0;
+    let (mut outranked, mut slowest_round) = (0, Duration::ZERO);
     loop {
         let wait_max = width.map_or(Duration::MAX, |width| patience(width) + server.driver.tolerance.extra());
         let routes = rounds.next(server, &transaction.slots, deadline).await;
@@ -136,13 +136,14 @@ pub(super) async fn drive(
         let failure = match routes {
             Ok(routes) => {
                 let mut attempt = Attempt::new(routes, deadline);
-                attempt.wait_max = wait_max;
+                (attempt.wait_max, attempt.slowest_round) = (wait_max, slowest_round);
                 let failure = match transaction.attempt(&mut attempt).await {
                     Ok(answers) => return Ok((answers, attempt)),
                     Err(failure) => failure,
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 (deadline, transaction.blocked_at) = (attempt.deadline, attempt.blocked_at);
+                slowest_round = attempt.slowest_round;
                 outranked += u32::from(attempt.is_outranked);
                 may_queue = attempt.is_outranked && failure == Failure::Conflict && outranked <= OUTRANKED_MAX;
                 // Do not split the group under overload: its parts would cost far more, and slow down other groups.

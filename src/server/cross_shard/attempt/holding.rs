@@ -1,6 +1,7 @@
 //! Locks whole shards or slots, so that an RDB file or a search never sees only part of a transaction.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Attempt, Proposal};
 use crate::clock;
@@ -38,15 +39,17 @@ impl Server {
         let routes = Routes::new(self);
         let slots: Vec<Slot> = SlotSet::all().iter().filter(|&slot| ids.contains(&routes.shard_of(slot))).collect();
         let (mut rounds, mut deadline, mut blocked_at) = (Rounds::default(), clock::instant() + LOCK_WAIT_MAX, None);
+        let mut slowest_round = Duration::ZERO;
         while clock::instant() < deadline {
             let Ok(routes) = rounds.next(self, &slots, deadline).await else { continue };
             let (wanted, mut attempt) = (routes.divide(slots.iter().copied()), Attempt::new(routes, deadline));
+            attempt.slowest_round = slowest_round;
             let first = if blocked_at.is_some() { attempt.lock_first(&wanted, blocked_at).await } else { Ok(()) };
             let locked = if first.is_ok() { attempt.lock(&wanted).await } else { first };
             if locked.is_ok() && attempt.is_applied_by(replicas).await {
                 return Some(Hold(Some(attempt)));
             }
-            (deadline, blocked_at) = (attempt.deadline, attempt.blocked_at);
+            (deadline, blocked_at, slowest_round) = (attempt.deadline, attempt.blocked_at, attempt.slowest_round);
             attempt.abort().await;
             match locked {
                 Err(failure) if failure.is_transient() => rounds.learn(&failure),

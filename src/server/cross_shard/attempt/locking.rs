@@ -15,6 +15,9 @@ use crate::types::{ShardId, Slot, UnixMs};
 /// If an attempt's rounds take longer, ordinary locks last as long as a script's. The attempt then does not give way to
 /// a lasting lock, because a transaction with distant leaders would starve.
 const QUICK_ATTEMPT_MAX: Duration = Duration::from_millis(500);
+/// On slow links, an attempt that holds locks waits this many rounds for further ones. A newer transaction that has
+/// taken those out of order needs two rounds to release them.
+const HOLDING_ROUNDS: u32 = 8;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Round {
@@ -97,7 +100,8 @@ impl Attempt {
             calls.push((shard, Call::from(Step::Release { id, time: UnixMs::default(), slots: Vec::new() })));
         }
         let counters = &self.routes.server.counters.cross_shard;
-        let holding_max = if self.is_quick() { counters.brief_wait() } else { counters.overdue_after() / 2 };
+        let slow_holding_max = (counters.overdue_after() / 2).max(HOLDING_ROUNDS * self.slowest_round);
+        let holding_max = if self.is_quick() { counters.brief_wait() } else { slow_holding_max };
         let wait_ms = if round.waits { self.wait_ms(holding_max) } else { 0 };
         for &shard in &round.lock {
             let steps = self.with_keys(shard, vec![Step::Lock { id, slots: wanted[&shard].clone() }]);
