@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -89,8 +90,9 @@ def test_many_writers_saturate_the_links_of_four_shards(cluster):
     made.wait_leaders_at_home()
     before, tags = terms(made.nodes[0]), keys_by_leader(made.nodes[0]).values()
 
-    def across_shards(client, _):
-        keys = [f"{{{tag}}}:{client}" for tag in tags] if client < 3 else [f"{name}:{client}" for name in "abcd"]
+    def across_shards(client, count):
+        # Each node's first request needs the same slots. With endless rivals, its wait would depend on the machine's speed.
+        keys = [f"{{{tag}}}:{client}" for tag in tags] if client < 3 and count == 0 else [f"{name}:{client}" for name in "abcd"]
         return "EVAL", "for _, key in ipairs(KEYS) do redis.call('incr', key) end", len(keys), *keys
 
     made.impose(mbit_per_s=100)
@@ -101,7 +103,8 @@ def test_many_writers_saturate_the_links_of_four_shards(cluster):
             made.impose(mbit_per_s=0)
     assert not writers.errors and not transactions.errors and terms(made.nodes[0]) == before
     for client, replies in enumerate(transactions.replies):
-        assert set(made.nodes[0].call("MGET", *across_shards(client, 0)[3:])) == {b"%d" % len(replies)}
+        written = Counter(key for count in range(len(replies)) for key in across_shards(client, count)[3:])
+        assert made.nodes[0].call("MGET", *written) == [b"%d" % times for times in written.values()]
 
 
 def test_nodes_250_ms_apart_make_restorable_marks(cluster, server, tmp_path):
