@@ -105,7 +105,8 @@ class Reader:
         first = self.nodes["node-1"].start()
         wait_until("the killed node is back", lambda: leader_ports(first))
         self.run(kvorum_binary(), "cluster", "shards", count, "--node", first.address)
-        wait_until("several nodes lead", lambda: len({entry[2][1] for entry in first.call("CLUSTER", "SLOTS")}) > 1)
+        # redis-benchmark gives up if a node becomes a leader during its run.
+        wait_until("every node leads", lambda: len({entry[2][1] for entry in first.call("CLUSTER", "SLOTS")}) == int(count))
 
     def start_configured(self, file):
         port = re.search(r"^port = (\d+)", file.read_text(), re.MULTILINE)[1]
