@@ -21,6 +21,7 @@ def test_standalone_replies_match(peer):
 @pytest.mark.quiet
 @pytest.mark.timeout(1800)
 def test_replies_of_six_nodes_match():
+    """The long form is `make differential-cluster`."""
     seed = seed_of("differential", FIXED_SEED)
     engine = Random(seed).choice(ENGINES)
-    run_program(RUN, "--cluster", *WIDE, "--peer", "redis8", "--engines", engine, "--commands", 5000, "--seed", seed)
+    run_program(RUN, "--cluster", *WIDE, "--peer", "redis8", "--engines", engine, "--commands", 2000, "--seed", seed)
