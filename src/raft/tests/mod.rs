@@ -52,7 +52,7 @@ struct Machine {
     padding: usize,
     /// If set, writing the next snapshot blocks until the sender is dropped.
     held: Arc<Mutex<Option<std::sync::mpsc::Receiver<()>>>>,
-    /// If set, `apply` blocks after the next entry has taken effect, until the sender is dropped.
+    /// If set, the next `apply` or `restore` blocks after it has taken effect, until the sender is dropped.
     lingers: Arc<Mutex<Option<std::sync::mpsc::Receiver<()>>>>,
 }
 
@@ -84,6 +84,13 @@ impl Machine {
         let seen = self.seen.lock();
         (seen.numbers.len(), seen.numbers.last().copied())
     }
+
+    fn linger(&self) {
+        let lingers = self.lingers.lock().take();
+        if let Some(lingers) = lingers {
+            tokio::task::block_in_place(|| lingers.recv().ok());
+        }
+    }
 }
 
 impl StateMachine for Machine {
@@ -94,10 +101,7 @@ impl StateMachine for Machine {
         let number = payload.first_chunk::<8>().expect("eight bytes");
         seen.numbers.push(u64::from_le_bytes(*number));
         drop(seen);
-        let lingers = self.lingers.lock().take();
-        if let Some(lingers) = lingers {
-            tokio::task::block_in_place(|| lingers.recv().ok());
-        }
+        self.linger();
         Ok(())
     }
 
@@ -121,6 +125,7 @@ impl StateMachine for Machine {
         let count = number()?;
         let numbers = (0..count).map(|_| number()).collect::<io::Result<_>>()?;
         *self.seen.lock() = Seen { numbers, last: index.0, restored: Some(index.0) };
+        self.linger();
         Ok(())
     }
 }

@@ -113,18 +113,19 @@ async fn one_copy_is_enough_however_much_is_written_meanwhile() {
     let purged = || cluster.group(leader).status().purged_index;
     let copied = write(0..10).await;
     eventually("the log is cut", || purged() == Some(copied.0)).await;
-    // At this rate, the transfer takes more than a second.
-    cluster.nodes[&leader].bus.set_snapshot_rate(1_000_000);
+    let (release, lingers) = std::sync::mpsc::channel();
+    let machine = &cluster.nodes[&follower].machine;
+    *machine.lingers.lock() = Some(lingers);
     cluster.around(follower, Wire::Open);
-    // Wait until a transfer is accepted: one that began during the partition may still fail and let the log be purged.
-    eventually("a copy is accepted", || cluster.group(leader).copies().values().any(|copy| copy.total_bytes > 0)).await;
+    eventually("a copy is being installed", || machine.lingers.lock().is_none()).await;
     for part in 1..5 {
         let newer = write(part * 10..part * 10 + 10).await;
         assert!(newer > copied);
     }
     assert_eq!(purged(), Some(copied.0), "what the follower needs next is held");
+    drop(release);
     cluster.agree_on(&(0..50).collect::<Vec<_>>()).await;
-    assert_eq!(cluster.nodes[&follower].machine.seen.lock().restored, Some(copied.0), "there was one copy");
+    assert_eq!(machine.seen.lock().restored, Some(copied.0), "there was one copy");
     let end = write(50..60).await;
     let begun = Instant::now();
     while purged() != Some(end.0) {

@@ -22,7 +22,10 @@ async fn run_many(queue: &Arc<RunQueue>, count: usize) -> (Vec<usize>, std::coll
     let tasks = std::iter::repeat_n(sender, count).enumerate();
     let tasks =
         tasks.map(|(n, sender)| queue.spawn(Box::pin(async move { sender.send((n, tokio::task::id())).unwrap() })));
-    join_all(tasks).await;
+    // Await the last one first. If this task were woken earlier, a slow poll of it would make the runner split its queue.
+    for task in Vec::from_iter(tasks).into_iter().rev() {
+        task.await;
+    }
     ran.try_iter().unzip()
 }
 
