@@ -70,17 +70,19 @@ def test_only_the_lease_policy_trusts_a_lease(cluster, request, tmp_path, settin
         with connect(node) as client:
             assert [client.pipeline(commands)[-1] for commands, _ in requests] == [reply for _, reply in requests]
 
+    clients = {commands[-1]: connect(leader) for commands, _ in requests}
+    for commands, _ in requests:
+        clients[commands[-1]].pipeline(commands[:-1])
     # A lease that never ends stands for a frozen clock.
     leader.call("DEBUG", "PLANT", "READ-WITHOUT-LEASE")
     network.cut(network.links(leader))
-    clients = [send(connect(leader), *commands) for commands, _ in requests]
-    for client, (commands, _) in zip(clients, requests, strict=True):
-        for _ in commands[1:]:
-            client.read()
-    time.sleep(1)
-    for client, (commands, _) in zip(clients, requests, strict=True):
+    for command, client in clients.items():
+        send(client, command)
+    # The GET is refused after some seconds. Requests that go to the log wait for as long as the lease lasts.
+    assert isinstance(clients.pop(next(iter(clients))).read(), ReplyError)
+    for command, client in clients.items():
         if select.select([client.socket], [], [], 0)[0]:
-            assert isinstance(client.read(), ReplyError), commands
+            assert isinstance(client.read(), ReplyError), command
 
 
 @pytest.mark.heavy
