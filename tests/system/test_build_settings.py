@@ -68,3 +68,18 @@ def test_too_little_memory_stops_the_build_before_it_compiles(cargo, memory_mb, 
     assert done.returncode != 0
     assert cause in done.stderr
     assert done.stdout == ""
+
+
+def test_a_checkout_gets_new_times_only_for_the_sources_that_differ_from_the_last_build(tmp_path):
+    def align(checkout, unit_test):
+        for name in ("Cargo.toml", "clippy.toml", "build.rs", "src/lib.rs", "tests/a.rs", "examples/a.rs", "benches/a.rs"):
+            write(tmp_path / checkout / name, "same")
+        write(tmp_path / checkout / "src/unit test.rs", unit_test)
+        (tmp_path / checkout / "scripts").mkdir()
+        subprocess.run([shutil.copy(ROOT / "scripts/align-mtimes", tmp_path / checkout / "scripts"), tmp_path / "build"], check=True)
+        return [(tmp_path / checkout / "src" / name).stat().st_mtime_ns for name in ("lib.rs", "unit test.rs")]
+
+    first, clone, changed, reverted = align("first", "old"), align("clone", "old"), align("changed", "new"), align("reverted", "old")
+    assert first == clone
+    assert first[0] == changed[0] == reverted[0]
+    assert first[1] < changed[1] < reverted[1]
