@@ -18,8 +18,33 @@ pytestmark = pytest.mark.timeout(5400)
 TIMED = ("kvorum", "integration")
 # These wait for nothing, so they can run at low priority.
 COMPUTING = ("balance", "differential")
-# The library's simulations and model checkers, which are too heavy for the quick suite. They only compute too.
-SEARCHES = ("raft::tests::simulation::", "shard::slots::model::", "shard::locks::model::", "backup::marks::model::")
+# Simulations, model checkers and the longest property tests, which are too heavy for the quick suite. They only compute
+# too, and so use the CPU time that the quiet tests leave.
+SEARCHES = {
+    "kvorum": (
+        "raft::tests::simulation::",
+        "shard::slots::model::",
+        "shard::locks::model::",
+        "backup::marks::model::",
+        "command::docs::page::costs::",
+        "storage::store::tests::a_store_that_rolls_back_is_like_one_that_never_wrote",
+        "storage::store::tests::a_fork_answers_as_the_real_store_and_leaves_it_alone",
+        "storage::store::slots::tests::wrong_and_damaged_chunks_are_refused",
+        "storage::rows::btree::tests::deferred_rows_are_read_in_place_and_outlast_a_restart_and_a_mirror",
+        "storage::field_expiry::tests::random_hashes_match_the_model",
+        "storage::sets::tests::random_sets_match_the_model",
+        "storage::hash::small_set::tests::both_forms_agree_with_a_model",
+        "search::tests::a_graph_keeps_its_recall_through_replacements_and_its_file",
+        "types::hll::tests::forms_agree",
+        "types::bloom::tests::the_false_positive_rate_stays_within_the_requested_one",
+    ),
+    "integration": (
+        "engine_conformance::random_histories_match_the_model",
+        "engine_conformance::streams::engines_agree_on_streams",
+        "faults::random::long_",
+        "walks::",
+    ),
+}
 
 
 @pytest.mark.peer
@@ -48,27 +73,28 @@ def test_rust_tests_compile(rust_tests):
 
 @pytest.mark.needs
 @pytest.mark.parametrize(
-    ("binary", "search"),
+    ("binary", "searches"),
     [
-        *(pytest.param(it, None, id=it) for it in TIMED),
-        *(pytest.param(it, None, id=it, marks=pytest.mark.low_priority) for it in COMPUTING),
+        *(pytest.param(it, (), id=it) for it in TIMED),
+        *(pytest.param(it, (), id=it, marks=pytest.mark.low_priority) for it in COMPUTING),
         *(
-            pytest.param("kvorum", it, id=it.strip(":").replace("::", "-"), marks=[pytest.mark.heavy, pytest.mark.low_priority])
-            for it in SEARCHES
+            pytest.param(it, searches, id=f"{it}-searches", marks=[pytest.mark.heavy, pytest.mark.low_priority])
+            for it, searches in SEARCHES.items()
         ),
     ],
 )
-def test_rust_tests_pass(rust_tests, summary, binary, search):
+def test_rust_tests_pass(rust_tests, summary, binary, searches):
     """Runs a binary as `cargo test` does, with its tests in one process, but without waiting for cargo's lock."""
-    filters = [search] if search else [f"--skip={it}" for it in SEARCHES]
+    filters = searches or [f"--skip={it}" for it in SEARCHES.get(binary, ())]
     # Many tests wait for timers, and would leave two cores idle.
     threads = f"--test-threads={max(4, len(os.sched_getaffinity(0)))}"
-    only_computes = bool(search) or binary in COMPUTING
+    only_computes = bool(searches) or binary in COMPUTING
     limit_s = None if only_computes else 1800
     output = run_program(rust_tests[binary], threads, *filters, limit_s=limit_s, low_priority=only_computes)
     passed = int(re.findall(r"test result: ok\. (\d+) passed", output)[-1])
     assert passed > 0
-    summary.append(f"{passed:4} Rust tests pass in {search or binary}")
+    assert [it for it in searches if it not in output] == [], "these entries of SEARCHES match no test"
+    summary.append(f"{passed:4} Rust {'searches' if searches else 'tests'} pass in {binary}")
     summary += [f"     ignored {name}: {why}" for name, why in re.findall(r"(?m)^test (\S+) \.\.\. ignored, (.*)", output)]
 
 
