@@ -25,8 +25,8 @@ use grammar::{Grammar, Peer};
 use known::Known;
 use kvorum::types::rng::Rng;
 
-/// Commands of a round.
-const ROUND_COMMANDS: usize = 5000;
+/// Commands of a round, unless the whole run has fewer.
+const ROUND_COMMANDS: u64 = 5000;
 
 struct Options {
     seed: u64,
@@ -114,12 +114,12 @@ fn main() -> ExitCode {
     options.only.iter().for_each(|prefixes| grammar.keep_only(prefixes));
     let mut known = Known::parse(&read(&options.known), peer);
     println!("{peer_name}: seed {}, {} commands of {} kinds", options.seed, options.commands, grammar.len());
-    let started = Instant::now();
+    let (started, round_commands) = (Instant::now(), options.commands.min(ROUND_COMMANDS));
     let (mut done, mut errors, mut rounds, mut cut_short) = (0u64, 0u64, 0u64, 0u64);
     while done < options.commands {
         // Every round can be repeated alone: --seed takes this number too.
         let seed = options.seed + rounds;
-        let round = grammar.round(&mut Rng::new(seed), ROUND_COMMANDS);
+        let round = grammar.round(&mut Rng::new(seed), round_commands as usize);
         match compare::compare(&mut servers, &round, &mut known) {
             Ok(compared) => {
                 errors += compared.refused;
@@ -136,7 +136,7 @@ fn main() -> ExitCode {
                 println!("\nshrinking …");
                 let (minimal, difference) = shrink::shrink(&mut servers, round, &mut known, difference);
                 println!("\n{difference}\n\nthe shortest sequence that shows it:\n\n{minimal}");
-                println!("again: tests/differential/run --peer {peer_name} --seed {seed} --commands {ROUND_COMMANDS}");
+                println!("again: tests/differential/run --peer {peer_name} --seed {seed} --commands {round_commands}");
                 return ExitCode::FAILURE;
             }
         }
