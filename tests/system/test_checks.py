@@ -12,7 +12,7 @@ from harness import CANNOT_RUN, ROOT, wait_until
 from programs import run_program
 from recording import check_histories
 
-LEFT_OUT_MAX = 39
+LEFT_OUT_MAX = 41
 # These Rust tests are marked `ignore` because another test starts them.
 RUN_BY_OTHERS = {"one_simulation", "a_full_tmpfs_stalls"}
 # A developer runs it, to write the replay corpus of a release.

@@ -52,9 +52,10 @@ def node_without(cluster, request):
     return choose
 
 
+# More than the 1,000 jobs that BullMQ promotes at once, and than the slots that a script may use without locks.
 @pytest.mark.quiet
-def test_bullmq_takes_due_jobs_on_six_nodes(node_without):
-    jobs = 20_000
+@pytest.mark.parametrize("jobs", [4000, pytest.param(20_000, marks=pytest.mark.slow)])
+def test_bullmq_takes_due_jobs_on_six_nodes(node_without, jobs):
     modules = PROGRAMS.install_node(cache_dir() / "programs" / "node", PROGRAMS.NODE_PROGRAMS)
     # Each due job adds an event.
     node = node_without("bull:jobs:events")
@@ -69,10 +70,12 @@ def test_bullmq_takes_due_jobs_on_six_nodes(node_without):
     assert "0 jobs are left" in bullmq("drain").splitlines()
 
 
+# RQ's script makes three calls for each job, so they do not fit into one batch of predictions.
 @pytest.mark.quiet
-def test_rq_empties_a_long_queue_on_six_nodes(node_without):
+@pytest.mark.parametrize("jobs", [50_000, pytest.param(200_000, marks=pytest.mark.slow)])
+def test_rq_empties_a_long_queue_on_six_nodes(node_without, jobs):
     python = PROGRAMS.install_python(cache_dir() / "programs" / "python", PROGRAMS.PYTHON_PROGRAMS)
-    node, jobs = node_without("rq:queue:default"), 200_000
+    node = node_without("rq:queue:default")
     with node.client(120) as client:
         client.call("CLIENT", "ORDERED", "OFF")
         for ids in (range(first, first + 10_000) for first in range(0, jobs, 10_000)):
