@@ -94,7 +94,7 @@ def kvorum_binary() -> str:
 
 
 def debug_binary() -> Path:
-    """The unoptimised server that `scripts/cargo-tests` builds. Only it has debug assertions, which DEBUG PLANT needs."""
+    """The server that `scripts/cargo-tests` builds. Only it has debug assertions, which DEBUG PLANT needs."""
     return target_dir() / "tests" / "release" / "kvorum"
 
 
