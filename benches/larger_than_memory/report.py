@@ -1,5 +1,6 @@
 """Writes what run.py measured as a page, RESULTS.md."""
 
+import json
 from pathlib import Path
 from statistics import median
 
@@ -24,6 +25,16 @@ PARTS = {
 # These write each key once, however long that takes.
 WHOLE_PARTS = ("load", "overwrite")
 MIB = 1 << 20
+INTRODUCTION = f"""# A data set larger than memory
+
+Written by `make bench-large`. Values cannot be compressed. The clients run on the server's cores, choose keys at random over all, and check
+every reply. A flood comes from a client in C; if it is skewed, a hundredth of the keys get 56 % of its requests. `lsm{BEFORE}` is the last
+release.
+
+The load and the overwrites come first. Other rates and latencies are medians of the rounds, and a pipeline's latency is that of all its
+requests. CPU time and bytes are per request, and include the log and the compactions until the server is idle. The hot client reads one key
+that is in memory, at the same time. A range is KEYRANGE on `btree`, and SCAN with MGET on Kvrocks. Kvrocks does not sync its log, and leaves
+expired keys to later compactions."""
 
 
 def size_lines(engines: dict) -> list:
@@ -60,29 +71,34 @@ def size_lines(engines: dict) -> list:
     return lines
 
 
-def write(measured: dict, folder: Path):
-    """Writes the page."""
-    machine, options = measured["machine"], measured["options"]
-    first = next(iter(measured["sizes"].values()))
-    settings = (f"- {engine}: " + ", ".join(f"`{name} {value}`" for name, value in found["settings"].items()) for engine, found in first.items())
-    lines = [
-        "# A data set larger than memory",
+def method_lines(size: dict) -> list[str]:
+    """What differs between the sizes."""
+    machine, engines = size["machine"], size["engines"]
+    settings = (f"- {engine}: " + ", ".join(f"`{name} {value}`" for name, value in found["settings"].items()) for engine, found in engines.items())
+    return [
+        f"## {size['keys'] * size['value_bytes'] / (1 << 30):.3g} GiB in {size['limit_mib']:,} MiB, values of {size['value_bytes']:,} bytes",
         "",
-        f"Written by `make bench-large ARGS=\"{' '.join(measured['arguments'])}\"` for build {measured['build']}, beside Kvrocks {measured['peer_version']}.",
-        "",
-        f"Measured {machine['date']} on {machine['cores']} cores ({machine['cpu']}), Linux {machine['kernel']}. "
-        f"Values cannot be compressed. Memory of the server: {next(iter(first.values()))['limit']}. "
-        f"{options.clients} clients run on the same cores, choose keys at random over all, and check every reply. A flood comes from a client in C with "
-        f"{measured['flood_clients']} connections; if it is skewed, a hundredth of the keys get 56 % of its requests. To as many processes the disk gave {measured['disk_reads']:,.0f} random reads of 4 KiB a second. "
-        f"Before the run, the machine's load average was {measured['load']:.1f}.",
-        "",
-        f"The load runs once, and the overwrite {options.overwrites} times before the other parts. Other rates and latencies are medians of {options.rounds} rounds of {options.seconds:g} s, and a pipeline's latency "
-        "is that of all its requests. CPU time and bytes are per request, and include the log and the compactions until the server is idle. "
-        "The hot client reads one key that is in memory, at the same time. A range is KEYRANGE on `btree`, and SCAN with MGET on Kvrocks. "
-        "Kvrocks does not sync its log, and leaves expired keys to later compactions. These settings are not the defaults:",
+        f"Build {size['build']} and Kvrocks {size['peer_version']}, measured {machine['date']} on {machine['cores']} cores ({machine['cpu']}), "
+        f"Linux {machine['kernel']}. Memory of the server: {next(iter(engines.values()))['limit']}. The disk gave {size['disk_reads']:,.0f} "
+        f"random reads of 4 KiB a second. {size['clients']} clients, or {size['flood_clients']} in a flood; {size['overwrites']} overwrites; "
+        f"{size['rounds']} rounds of {size['seconds']:g} s. Settings that are not the defaults:",
         "",
         *settings,
+        "",
     ]
-    for (keys, value_bytes), engines in measured["sizes"].items():
-        lines += ["", f"## {keys * value_bytes / (1 << 30):.3g} GiB in values of {value_bytes:,} bytes", "", *size_lines(engines)]
+
+
+def identity(size: dict) -> tuple[int, int, int]:
+    return size["value_bytes"], size["keys"], size["limit_mib"]
+
+
+def add(size: dict, folder: Path) -> None:
+    """Keeps the results of one size in results.json, and writes the page from that file."""
+    kept = folder / "results.json"
+    earlier = json.loads(kept.read_text()) if kept.exists() else []
+    sizes = sorted({identity(each): each for each in [*earlier, size]}.values(), key=identity)
+    kept.write_text("[\n" + ",\n".join(map(json.dumps, sizes)) + "\n]\n")
+    lines = [INTRODUCTION]
+    for each in sizes:
+        lines += ["", *method_lines(each), *size_lines(each["engines"])]
     (folder / "RESULTS.md").write_text("\n".join(lines) + "\n")

@@ -6,6 +6,8 @@
     make bench-large ARGS="--engines kvrocks,btree --limit-mib 256 --times 8 --seconds 10"
     make bench-large ARGS="--value-bytes 100,1024,16384 --before EARLIER_KVORUM"
 
+Each size replaces its earlier results and leaves the others alone.
+
 A server per engine runs in a control group with a memory limit, so that what it reads comes from the disk. Values
 cannot be compressed and tell which key and which write they belong to: every reply is checked. Clients are processes
 that share the machine's cores with the server. They are too slow to find the highest rates, so the `flood` parts use a
@@ -44,6 +46,8 @@ ENGINES = (report.PEER, "lsm", "btree")
 VALUE_BYTES = 1024
 # Random bytes that values are cut from, far more than a compressor looks at together.
 NOISE = random.Random(1).randbytes(8 * MIB)
+KEY = b"key:%012d"
+OK = b"+OK\r\n"
 LOAD_PIPELINE = 100
 RANGE_KEYS = 100
 PIPELINE = 16
@@ -71,7 +75,7 @@ HOT_PAUSE_S = 0.001
 
 def key(number: int) -> bytes:
     """The name of a key."""
-    return b"key:%012d" % number
+    return KEY % number
 
 
 def value(number: int, write: int) -> bytes:
@@ -119,11 +123,16 @@ class Worker:
 
     def set_all(self, stride: int) -> list:
         share = range(self.keys * self.place // self.workers, self.keys * (self.place + 1) // self.workers)
-        latencies = []
+        # Encoding and parsing each command would take the clients more time than the server.
+        template = b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%%b\r\n" % (len(key(0)), KEY, VALUE_BYTES)
+        replies, latencies = self.client.socket.makefile("rb"), []
         for begin in range(share.start, share.stop, LOAD_PIPELINE):
             numbers = [number * stride % self.keys for number in range(begin, min(begin + LOAD_PIPELINE, share.stop))]
+            requests = b"".join([template % (number, value(number, 0)) for number in numbers])
             begun = time.perf_counter()
-            self.pipeline([("SET", key(number), value(number, 0)) for number in numbers], "OK")
+            self.client.send(requests)
+            if (found := replies.read(len(OK) * len(numbers))) != OK * len(numbers):
+                raise SystemExit(f"SET answered {found.replace(OK, b'')!r}")
             latencies.append(time.perf_counter() - begun)
         return latencies
 
@@ -483,19 +492,19 @@ def main() -> int:
     if parser.parse_args().quick:
         parser.set_defaults(limit_mib=256, times=[4], seconds=4.0, rounds=1)
     options = parser.parse_args()
-    measured = {"load": os.getloadavg()[0], "sizes": {}}
+    method = {name: getattr(options, name) for name in ("clients", "overwrites", "rounds", "seconds", "limit_mib")}
+    method |= {"build": build_name(), "machine": machine(), "flood_clients": FLOOD_CLIENTS, "peer_version": peers.KVROCKS_VERSION}
     with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
-        measured["disk_reads"] = disk_reads_a_second(Path(folder))
+        method["disk_reads"] = disk_reads_a_second(Path(folder))
     for VALUE_BYTES, times in itertools.product(options.value_bytes, options.times):
         options.keys = int(options.limit_mib * MIB * times) // VALUE_BYTES
+        size = method | {"keys": options.keys, "value_bytes": VALUE_BYTES, "engines": {}}
         for engine in [*options.engines, *(["lsm" + report.BEFORE] if options.before else [])]:
             with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
-                measured["sizes"].setdefault((options.keys, VALUE_BYTES), {})[engine] = one_engine(engine, options, Path(folder))
-    if not options.no_report:
-        measured |= {"build": build_name(), "machine": machine(), "flood_clients": FLOOD_CLIENTS, "arguments": sys.argv[1:]}
-        measured |= {"options": options, "peer_version": peers.KVROCKS_VERSION}
-        report.write(measured, HERE)
-        print(f"written: {HERE / 'RESULTS.md'}")
+                size["engines"][engine] = one_engine(engine, options, Path(folder))
+        if not options.no_report:
+            report.add(size, HERE)
+            print(f"written: {HERE / 'RESULTS.md'}")
     return 0
 
 
