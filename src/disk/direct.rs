@@ -219,9 +219,13 @@ mod tests {
         // More reads than fit into the context or the device's queue, up to the last byte.
         let ranges = Vec::from_iter((0..2000).map(|it| 100_002 - it * 47..(100_003 - it * 40)));
         let reads = Vec::from_iter(ranges.iter().map(|range| Arc::clone(&file).read(range.clone())));
+        let mut served = 0;
         for (range, read) in ranges.into_iter().zip(reads) {
-            assert!(read.await.ok().is_none_or(|bytes| *bytes == content[range.start as usize..range.end as usize]));
+            let Ok(bytes) = read.await else { continue };
+            assert!(*bytes == content[range.start as usize..range.end as usize]);
+            served += 1;
         }
+        assert!(served > 0 || Context::new().is_err(), "the system allows direct reads, but each one failed");
         assert!(Arc::clone(&file).read(100_000..100_004).await.is_err());
         assert_eq!(Arc::strong_count(&file), 1, "a read was not ended");
     }
