@@ -9,7 +9,7 @@ use crate::stats::waits::Wait;
 
 /// Writes the counters that all shards share. A command appears once a client has sent it.
 pub(crate) fn write_counters(page: &mut Exposition, counters: &Counters) {
-    let used: Vec<_> = counters.named().filter(|(_, stats)| stats.calls() + stats.rejected.load(Relaxed) > 0).collect();
+    let used: Vec<_> = counters.named().filter(|(_, stats)| stats.is_used()).collect();
     let mut by_command = |name, help, counter: fn(&CommandStats) -> u64| {
         page.labelled(name, help, "command", used.iter().map(|(name, stats)| (name, counter(stats))));
     };

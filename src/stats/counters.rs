@@ -48,6 +48,20 @@ impl CommandStats {
         }
     }
 
+    /// Records a shard's part of a call that another node or thread [counts](Tally::note_untimed).
+    pub(crate) fn record_part(&self, nanos: u64, track: bool) {
+        let own = self.add(0, nanos, 0);
+        if track {
+            own.durations[bucket_of(nanos)].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether any figure is above zero.
+    pub(crate) fn is_used(&self) -> bool {
+        let errors = self.rejected.load(Ordering::Relaxed) + self.failed.load(Ordering::Relaxed);
+        self.calls() > 0 || self.nanos() > 0 || errors > 0
+    }
+
     #[inline]
     fn add(&self, calls: u64, nanos: u64, failed: u64) -> &Executions {
         let own = self.stripes[own_stripe()].get_or_init(Box::default);
@@ -374,6 +388,18 @@ impl Tally {
             stats.slowlog.waits.push(waited.total().as_micros() as u64, args, origin(), Some(waited));
         }
         stats.slowlog.observe(spec, nanos, args, origin);
+    }
+
+    /// Like `note`, but leaves the command's time to [`CommandStats::record_part`].
+    pub(crate) fn note_untimed(
+        &mut self,
+        stats: &Counters,
+        command: (&'static CommandSpec, &[&[u8]]),
+        outcome: &CommandOutcome,
+        origin: impl Fn() -> Origin,
+    ) {
+        self.note(stats, command, 0, outcome, origin);
+        self.durations[bucket_of(0)] -= 1;
     }
 
     /// Records the waits that preceded the next commands.

@@ -1,6 +1,7 @@
 //! The waits before a command is executed.
 //!
-//! A wait is measured once per log entry or batch of reads, never per command. A lock is timed only if it is contended.
+//! A wait is measured once per log entry, batch of reads or job across shards, never per command. A lock is timed only
+//! if it is contended.
 
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
@@ -17,10 +18,13 @@ pub(crate) enum Wait {
     Log,
     /// The leader had the entry in its log, and waited for a quorum.
     Quorum,
+    /// A request across shards waited for its locks and for the shards' replies.
+    Transaction,
 }
 
 impl Wait {
-    pub(crate) const ALL: [Self; 5] = [Self::Lock, Self::ReadBarrier, Self::Queue, Self::Log, Self::Quorum];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Lock, Self::ReadBarrier, Self::Queue, Self::Log, Self::Quorum, Self::Transaction];
 
     /// Returns the event's name in LATENCY.
     pub(crate) fn event(self) -> &'static str {
@@ -30,6 +34,7 @@ impl Wait {
             Self::Queue => "wait-queue",
             Self::Log => "wait-log",
             Self::Quorum => "wait-quorum",
+            Self::Transaction => "wait-transaction",
         }
     }
 

@@ -21,6 +21,8 @@ def test_each_change_has_one_line_without_secrets(sharded):
         "ACL SETUSER ann hunter2": ("users", "failed", "default", "ACL SETUSER"),
         "CONFIG SET masterauth hunter2": ("settings", "ok", "default", "CONFIG SET masterauth (redacted)"),
         "CONFIG SET loglevel warning": ("settings", "ok", "default", "CONFIG SET loglevel warning"),
+        "FT.CONFIG SET TIMEOUT 100": ("settings", "ok", "default", "FT.CONFIG SET TIMEOUT 100"),
+        "FT.CONFIG GET TIMEOUT": None,
         "CONFIG GET maxmemory": None,
         "CLUSTER STATUS": None,
         "CLUSTER REMOVE-NODE nobody": ("membership", "failed", "default", "CLUSTER REMOVE-NODE"),

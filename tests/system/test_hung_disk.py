@@ -43,8 +43,11 @@ def test_a_standalone_server_names_its_hung_disk(server, fsync):
         wait_for_metric(node, "disk-stalled")
         assert "[critical: disk-stalled]" in status_text(node, 3)
         wait_until("the metric shows the age of the sync", lambda: stall_seconds(node) >= 3)
+        with node.client() as client:
+            wait_until("the delay is counted meanwhile", lambda: int(info(client)["aof_delayed_fsync"]) >= 3)
         node.impose(is_disk_hung=False)
         assert writer.read() == "OK"
+        assert int(info(writer)["aof_delayed_fsync"]) >= 3
     wait_until("the stall is over", lambda: not codes(node) and stall_seconds(node) < 1)
     assert node.call("GET", "key") == b"during"
 

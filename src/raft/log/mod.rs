@@ -250,7 +250,7 @@ pub struct LogStats {
     pub(crate) writes: u64,
     pub(crate) fsyncs: u64,
     pub(crate) last_fsync_us: u64,
-    /// The number of syncs that took longer than a second.
+    /// One for each whole second that a sync has taken, including a running one.
     pub(crate) delayed_fsyncs: u64,
 }
 
@@ -514,7 +514,7 @@ impl SharedLog {
             writes: stats.writes.load(Relaxed),
             fsyncs: stats.fsyncs.load(Relaxed),
             last_fsync_us: stats.last_fsync_us.load(Relaxed),
-            delayed_fsyncs: stats.delayed_fsyncs.load(Relaxed),
+            delayed_fsyncs: stats.delayed_fsyncs.load(Relaxed) + self.shared.disk_timer.sync_delay().as_secs(),
         }
     }
 

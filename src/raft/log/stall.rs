@@ -48,10 +48,17 @@ impl DiskTimer {
     }
 
     fn overdue(&self, now_ns: u64) -> Duration {
-        let running = self.syncs_due_ns.iter().chain([&self.write_due_ns]).map(|due| due.load(Relaxed));
-        let first_due = running.filter(|&due| due != 0).min();
-        Duration::from_nanos(first_due.map_or(0, |due| now_ns.saturating_sub(due)))
+        longest_overdue(self.syncs_due_ns.iter().chain([&self.write_due_ns]), now_ns)
     }
+
+    pub(super) fn sync_delay(&self) -> Duration {
+        longest_overdue(self.syncs_due_ns.iter(), boottime_ns())
+    }
+}
+
+fn longest_overdue<'t>(deadlines: impl Iterator<Item = &'t AtomicU64>, now_ns: u64) -> Duration {
+    let first_due = deadlines.map(|due| due.load(Relaxed)).filter(|&due| due != 0).min();
+    Duration::from_nanos(first_due.map_or(0, |due| now_ns.saturating_sub(due)))
 }
 
 impl SharedLog {

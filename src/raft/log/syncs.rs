@@ -12,7 +12,6 @@ use super::Shared;
 use super::file::LogFile;
 use crate::limits::{LOG_SLOW_SYNC_US, LOG_SYNCS_IN_FLIGHT_MAX};
 
-const DELAYED_SYNC: Duration = Duration::from_secs(1);
 /// The newest sample has a weight of 1/`SMOOTHING` in the usual duration.
 const SMOOTHING: u64 = 8;
 /// A sample counts as at most this many times the usual duration, so that one outlier changes little.
@@ -116,9 +115,7 @@ pub(super) fn counted_sync(shared: &Shared, file: &dyn LogFile) -> io::Result<()
     let took = start.elapsed();
     shared.stats.fsyncs.fetch_add(1, Relaxed);
     shared.stats.last_fsync_us.store(micros(took), Relaxed);
-    if took > DELAYED_SYNC {
-        shared.stats.delayed_fsyncs.fetch_add(1, Relaxed);
-    }
+    shared.stats.delayed_fsyncs.fetch_add(took.as_secs(), Relaxed);
     result
 }
 

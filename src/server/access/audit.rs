@@ -41,6 +41,7 @@ impl Event {
         match command {
             ServerCommand::Acl if is(&["setuser", "deluser", "load", "save"]) => Some(Self::Users),
             ServerCommand::Config if is(&["set", "rewrite"]) => Some(Self::Settings),
+            ServerCommand::Search if is(&["set"]) && args[0].eq_ignore_ascii_case(b"FT.CONFIG") => Some(Self::Settings),
             ServerCommand::Backup if is(&["takeover", "unfence", "release"]) => Some(Self::Settings),
             ServerCommand::Cluster if is(&["unset"]) => Some(Self::Settings),
             ServerCommand::Cluster => {

@@ -24,6 +24,7 @@ use crate::server::search::Caller;
 use crate::shard::locks::{Client, LockName};
 use crate::shard::{Mailbox, Replies, Request, Requester, Step};
 use crate::stats::counters::Tally;
+use crate::stats::waits::{Wait, Waited};
 use crate::types::rng::Rng;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
@@ -40,6 +41,7 @@ pub(super) fn error_reply(text: &str) -> Vec<u8> {
 
 pub(super) struct Answered {
     pub(super) reply: Vec<u8>,
+    /// Zero if the shards have executed the request without a trial, and so record its time themselves.
     pub(super) took: Duration,
 }
 
@@ -88,6 +90,8 @@ pub(super) struct Member {
     pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
     is_counted: bool,
+    /// Set for the first member of a job, whose wait stands for all.
+    arrived: Option<Instant>,
     /// Keeps the sources of the request's scripts available after its client has disconnected.
     _sources: Vec<Arc<Source>>,
     answer: oneshot::Sender<Vec<u8>>,
@@ -98,7 +102,8 @@ impl Member {
         let Job { requests, mut watches, mailbox, options, is_redirected, caller } = job;
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
         let client = Client::new(options.protocol, options.touch, mailbox.tracker(), replies_max_bytes);
-        let deadline = clock::instant() + LOCK_WAIT_MAX;
+        let now = clock::instant();
+        let (deadline, mut arrived) = (now + LOCK_WAIT_MAX, Some(now));
         let waits = |step: &Step| step.spec.waits.is_some() && Waiting::of(step.spec, &step.borrowed()).is_some();
         let is_blocked = |request: &Request| !request.is_transaction && waits(&request.steps[0]);
         let yields = !requests.iter().any(is_blocked);
@@ -163,6 +168,7 @@ impl Member {
                 gathering: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,
+                arrived: arrived.take(),
                 _sources: sources,
                 answer,
             };
@@ -258,6 +264,11 @@ impl Member {
         }
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX) / steps.len().max(1) as u64;
         let mut tally = Tally::default();
+        if let Some(arrived) = self.arrived {
+            let mut waited = Waited::default();
+            waited[Wait::Transaction] = arrived.elapsed().saturating_sub(took);
+            tally.note_waits(counters, waited);
+        }
         for (position, step) in steps.iter().enumerate() {
             let reply = if position + 1 == steps.len() { reader.rest() } else { reader.raw() };
             let args = step.borrowed();
@@ -265,7 +276,12 @@ impl Member {
             if counters.traffic.is_watched() {
                 counters.traffic.note(spec, args, nanos, reply.len(), || self.mailbox.origin());
             }
-            tally.note(counters, (spec, args), nanos, &Replies::outcome_of(reply), || self.mailbox.origin());
+            let (outcome, origin) = (Replies::outcome_of(reply), || self.mailbox.origin());
+            if took.is_zero() {
+                tally.note_untimed(counters, (spec, args), &outcome, origin);
+            } else {
+                tally.note(counters, (spec, args), nanos, &outcome, origin);
+            }
         }
         tally.flush(counters);
     }

@@ -119,6 +119,7 @@ async fn read_by_trial(server: &Arc<Server>, routes: Routes, batch: &[Member]) -
 pub(super) async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
     let (division, assemblies) = divide(&routes, batch);
     let (client, deadline) = (batch[0].client, deadline_of(batch));
+    let begun = clock::instant();
     let mut access = Access::unlocked(routes.clone(), deadline);
     // Each shard gets an equal share of the client's reply limit. If one needs more, the shards are read one at a time,
     // each with the remaining budget.
@@ -140,7 +141,8 @@ pub(super) async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec
     };
     access.validate().await?;
     events.iter().for_each(|event| event.publish(&routes.server.pubsub, routes.server.shared().events));
-    let answers = assemblies.iter().map(|assembly| assembly.reply(&replies, client.protocol()).map(Answered::from));
+    let took = begun.elapsed() / batch.len() as u32;
+    let answers = assemblies.iter().map(|it| Some(Answered { reply: it.reply(&replies, client.protocol())?, took }));
     answers.collect::<Option<Vec<Answered>>>().ok_or(Failure::Void)
 }
 

@@ -214,7 +214,10 @@ impl Execution<'_, '_> {
                 } else if reader.is_some() {
                     self.read_uncounted(spec, *db, args, reply)?;
                 }
-                self.sample(spec, args, begun);
+                // A trial has timed its commands itself, and its commit builds no replies.
+                if let Some(nanos) = self.sample(spec, args, begun).filter(|_| reader.is_some()) {
+                    self.shard.counters.of(spec).record_part(nanos, self.shard.counters.tracks_latency());
+                }
             }
             Operation::EndRequest | Operation::KeepReplies { .. } => {}
             Operation::EndArrivals => self.shard.slots.decline_arrivals(self.store),
@@ -238,10 +241,10 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Reports an operation's load to the balancer. `begun` is `Some` only on the leader.
-    fn sample(&self, spec: &CommandSpec, args: &[&[u8]], begun: Option<Tick>) {
-        if let Some(begun) = begun {
-            self.shard.counters.load.observe(spec, args, Tick::now().nanos_since(begun), || true);
-        }
+    /// Reports an operation's load to the balancer. `begun` is `Some` only on the leader, which gets the nanoseconds.
+    fn sample(&self, spec: &CommandSpec, args: &[&[u8]], begun: Option<Tick>) -> Option<u64> {
+        let nanos = begun.map(|begun| Tick::now().nanos_since(begun))?;
+        self.shard.counters.load.observe(spec, args, nanos, || true);
+        Some(nanos)
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn commandstats(out: &mut Writer, server: &Server) {
     for (name, counters) in server.counters.named() {
         let (calls, rejected, failed) =
             (counters.calls(), counters.rejected.load(Relaxed), counters.failed.load(Relaxed));
-        if calls == 0 && rejected == 0 && failed == 0 {
+        if !counters.is_used() {
             continue;
         }
         let micros = counters.nanos() / 1000;
