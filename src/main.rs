@@ -54,6 +54,7 @@ fn main() -> ExitCode {
         Invocation::Import(options) => kvorum::cli::import(options).map(with_code).map_err(Into::into),
         Invocation::Export(options) => kvorum::cli::export(options).map(with_code).map_err(Into::into),
         Invocation::Repair(options) => repair::repair(options).map(|text| Some((text, EXIT_OK))),
+        Invocation::Container(request) => kvorum::cli::ask_own_server(*request).map(Some),
         Invocation::Reference(reference) => {
             reference.generate(command()).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
         }

@@ -11,10 +11,12 @@ use clap::{Arg, ArgAction, Command};
 
 use super::backup::{backup_command, backup_options, restore_command, restore_options};
 use super::cluster_arguments::{cluster_command, cluster_options};
+use super::container;
 use super::reference::{self, Reference};
 use super::transfer_arguments::{export_command, export_options, import_command, import_options};
 use crate::cli::{BackupOptions, ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::process::banner::version;
+use crate::server::process::control::Request;
 
 use crate::server::persistence::repair::{RepairOptions, repair_command};
 use crate::settings::{Group, LoadError, SETTINGS, Setting, SettingSpec, Settings, Sources, When};
@@ -69,6 +71,8 @@ pub enum Invocation {
     Import(ImportOptions),
     Export(ExportOptions),
     Repair(RepairOptions),
+    /// `kvorum health` and `kvorum prepare-stop`.
+    Container(Request),
     /// `kvorum completions` and `kvorum man`.
     Reference(Reference),
 }
@@ -89,6 +93,8 @@ impl Invocation {
             Some(("import", import)) => import_options(import).map(Self::Import),
             Some(("export", export)) => export_options(export).map(Self::Export),
             Some(("repair", repair)) => Ok(Self::Repair(RepairOptions::from(repair))),
+            Some(("health", _)) => Ok(Self::Container(Request::Health)),
+            Some(("prepare-stop", stop)) => Ok(Self::Container(container::stop_request(stop))),
             Some(("completions", shell)) => Ok(Self::Reference(Reference::completions(shell))),
             Some(("man", man)) => Ok(Self::Reference(Reference::man_pages(man))),
             _ => unreachable!("clap insists on a subcommand, and `server` can only be the first argument"),
@@ -119,6 +125,7 @@ pub fn command() -> Command {
         .subcommand(import_command())
         .subcommand(export_command())
         .subcommand(repair_command())
+        .subcommands(container::commands())
         .subcommands(reference::commands())
 }
 

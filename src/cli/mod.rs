@@ -21,6 +21,7 @@ mod backup;
 mod cluster;
 mod cluster_arguments;
 mod connection;
+mod container;
 mod credentials;
 mod export;
 mod import;
@@ -39,6 +40,7 @@ pub(crate) use backup::BackupOptions;
 pub(crate) use cluster::ClusterOptions;
 pub(crate) use connection::AdminError;
 pub use connection::Connection;
+pub use container::ask_own_server;
 pub(crate) use credentials::Credentials;
 pub(crate) use export::ExportOptions;
 pub use export::export;
@@ -50,8 +52,8 @@ pub const EXIT_OK: u8 = 0;
 pub const EXIT_ERROR: u8 = 1;
 /// Exit code for an invalid command line.
 pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `kvorum cluster status` if the cluster is unhealthy, of `recover` if it times out, of `drain` if the
-/// node must stay up, and of `kvorum backup status` unless the state is `ok`.
+/// Exit code of `kvorum cluster status` if the cluster is unhealthy, of `recover` if it times out, of `drain` and
+/// `prepare-stop` if the node must stay up, and of `kvorum backup status` unless the state is `ok`.
 pub(crate) const EXIT_UNHEALTHY: u8 = 3;
 
 /// A node's address and credentials.

@@ -351,6 +351,10 @@ impl Subscriber for Server {
         self.process_problems()
     }
 
+    fn commands_per_second(&self) -> u64 {
+        self.stats.rates()[0]
+    }
+
     fn users_text(&self) -> Vec<u8> {
         self.acl.users().text()
     }

@@ -50,6 +50,7 @@ pub struct Redirected {
 /// The server, as the cluster layer sees it.
 pub trait Subscriber: Send + Sync + 'static {
     fn problems(&self) -> Vec<Problem>;
+    fn commands_per_second(&self) -> u64;
     /// Returns the users in force, in the format of an ACL file.
     fn users_text(&self) -> Vec<u8> {
         Vec::new()

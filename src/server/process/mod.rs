@@ -4,6 +4,7 @@
 
 pub(crate) mod banner;
 pub mod configuration;
+pub mod control;
 pub mod daemon;
 mod directory;
 pub(super) mod ending;

@@ -79,6 +79,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     runtime::spawn(Arc::clone(&tls).reload_forever(signal(SignalKind::hangup())?));
     let health = Arc::<Health>::default();
     let _http = serve_http(&settings, &health)?;
+    super::control::serve(&health);
     let startup_memory = memory::allocator().allocated;
     let data_dir = super::directory::open(&settings)?;
     legacy::refuse_mixed_cluster(&data_dir, access.tls.as_ref()).await?;

@@ -57,6 +57,7 @@ pub(super) struct Facts {
     pub(super) slots: VecMap<ShardId, u16>,
     /// The voters of each group, including the metadata group.
     pub(super) voters: VecMap<ShardId, BTreeSet<NodeId>>,
+    links: BrokenLinks,
     busy_keys: Vec<BusyKey>,
     delays: Vec<String>,
     /// The planned moves that have not started.
@@ -113,6 +114,7 @@ impl Facts {
             differences,
             slots,
             voters,
+            links: BrokenLinks::new(&state, &survey.reports),
             busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
             delays,
             plan,
@@ -195,30 +197,40 @@ impl Facts {
         self.state.running_job(Some(node), JobKind::is_drain).is_some()
     }
 
+    pub(super) fn is_building(&self, node: &NodeId) -> bool {
+        let report = self.reports().nodes.get(node);
+        report.is_some_and(|it| it.problems().any(|problem| problem.code == Code::IndexBuilding))
+    }
+
+    /// Returns whether one of a group's healthy voters that stay could reach a majority through the others.
+    pub(super) fn has_majority_of(&self, group: ShardId, stays: impl Fn(&NodeId) -> bool) -> bool {
+        let staying: Vec<NodeId> = self.healthy_voters(group).filter(stays).collect();
+        let reached_by = |leader: &NodeId| staying.iter().filter(|it| !self.links.contains(*leader, **it)).count();
+        staying.iter().map(reached_by).max().unwrap_or(0) * 2 > self.voters[&group].len()
+    }
+
     /// Returns the nodes whose machines must not be rebooted, each with its most serious reason. A drained node is
     /// about to go down, so it does not count towards a majority.
     pub(super) fn must_stay(&self) -> VecMap<NodeId, StayReason> {
-        let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
-        let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), VecMap::new());
+        // Containers on one machine have different addresses, but the same boot ID.
+        let has_boot_ids = self.reports().nodes.values().all(|report| !report.health.boot_id.is_empty());
+        let machine = |node: NodeId| {
+            let host = self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
+            let report = self.reports().nodes.get(&node).filter(|_| has_boot_ids);
+            host.map(|host| report.map_or(host, |report| report.health.boot_id.as_str()))
+        };
+        let mut needed = VecMap::new();
         for (node, report) in &self.reports().nodes {
             let harm = report.problems().find(|problem| problem.code.forbids_restart());
             needed.extend(harm.map(|problem| (machine(*node), StayReason::Problem(problem.code.name()))));
         }
-        let is_building = |node: &NodeId| {
-            self.reports()
-                .nodes
-                .get(node)
-                .is_some_and(|it| it.problems().any(|problem| problem.code == Code::IndexBuilding))
-        };
         for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| self.reports().has(**node)) {
-                if !is_building(node) && voters.iter().any(is_building) {
+                if !self.is_building(node) && voters.iter().any(|voter| self.is_building(voter)) {
                     needed.entry(machine(*node)).or_insert(StayReason::Problem(Code::IndexBuilding.name()));
                 }
                 let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
-                let staying: Vec<NodeId> = self.healthy_voters(*group).filter(stays).collect();
-                let reached_by = |leader: &NodeId| staying.iter().filter(|it| !links.contains(*leader, **it)).count();
-                if staying.iter().map(reached_by).max().unwrap_or(0) * 2 <= voters.len() {
+                if !self.has_majority_of(*group, stays) {
                     needed.insert(machine(*node), StayReason::Majority(*group));
                 }
             }

@@ -79,6 +79,7 @@ fn node(facts: &Facts, id: NodeId) -> Value {
         "memory": memory.map(|it| json!({ "used_bytes": it.used_bytes, "limit_bytes": it.limit_bytes })),
         "disk": disk.map(|it| json!({ "free_bytes": it.free_bytes, "total_bytes": it.total_bytes })),
         "error_replies": report.and_then(|report| report.health.error_replies),
+        "commands_per_second": report.and_then(|report| report.health.commands_per_second),
         "metadata_voter": facts.voters[&METADATA_GROUP].contains(&id),
         "metadata_leader": metadata.is_some_and(|replica| replica.leads),
         "metadata_untrusted": metadata.is_some_and(|replica| replica.untrusted),

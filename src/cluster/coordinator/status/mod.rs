@@ -2,13 +2,14 @@
 //!
 //! The status first says whether a machine may be rebooted, then lists the problems and what is being done about them,
 //! then shows the tables. `sample` and `facts` collect the data, `problems` and `network` diagnose, and `text` and
-//! `json` only format.
+//! `json` only format. `stopping` decides from the same data whether this node may stop.
 
 mod facts;
 mod json;
 mod network;
 mod problems;
 mod sample;
+mod stopping;
 mod text;
 
 use serde_json::json;
@@ -18,6 +19,7 @@ use crate::stats::problems::{Code, Problems};
 use crate::types::text::one_line;
 use facts::Facts;
 pub(crate) use problems::restoring;
+pub(crate) use stopping::prepare_stop;
 
 pub(crate) async fn status(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {

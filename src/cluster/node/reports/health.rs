@@ -1,9 +1,10 @@
 //! The part of a report about memory, disk space, rejected writes, links and slots.
 //!
-//! It is the last field of a report. A node of 0.8.0 that has not caught up with the cluster's feature level omits it,
-//! or its last fields, so the decoder accepts an early end.
+//! It is the last field of a report. A node of 0.8.0 omits its last fields, or all of it until the node has caught up
+//! with the cluster's feature level. So the decoder accepts an early end, and ignores what follows the last field.
 
 use std::collections::BTreeSet;
+use std::sync::{LazyLock, Weak};
 use std::time::Duration;
 
 use crate::clock;
@@ -21,6 +22,8 @@ use crate::stats::crossing::Requests;
 use crate::stats::machine;
 use crate::stats::problems::Problem;
 use crate::types::{ShardId, Slot};
+
+static BOOT_ID: LazyLock<String> = LazyLock::new(|| crate::datadir::boot_id().unwrap_or_default());
 
 /// A node's resources and diagnostics. The default means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,6 +46,10 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) requests: Option<Requests>,
     /// The problems that the node has detected.
     pub(in crate::cluster) problems: Vec<Problem>,
+    /// `instantaneous_ops_per_sec`.
+    pub(in crate::cluster) commands_per_second: Option<u64>,
+    /// Identifies the running kernel. Empty if unknown.
+    pub(in crate::cluster) boot_id: String,
 }
 
 /// A shard's slots, according to its log.
@@ -153,6 +160,8 @@ impl Health {
             common_prefixes: node.factory.counters.cross_shard.prefixes.lock().suggestion(),
             requests: Some(node.factory.counters.crossing.recent(clock::instant(), half_life)),
             problems: Vec::new(),
+            commands_per_second: node.server.get().and_then(Weak::upgrade).map(|server| server.commands_per_second()),
+            boot_id: BOOT_ID.clone(),
         }
     }
 }
@@ -203,7 +212,8 @@ impl Encode for Health {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         (&self.memory, &self.disk, &self.replicas, &self.reserved, &self.network, &self.slots).encode(encoder)?;
         (&self.planted_bugs, &self.error_replies, &self.common_prefixes).encode(encoder)?;
-        (self.requests.unwrap_or_default(), &self.problems).encode(encoder)
+        (self.requests.unwrap_or_default(), &self.problems).encode(encoder)?;
+        (&self.commands_per_second, &self.boot_id).encode(encoder)
     }
 }
 
@@ -222,6 +232,10 @@ impl<Context> Decode<Context> for Health {
             Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
             fields => fields.map(|(requests, problems)| (Some(requests), problems))?,
         };
+        let (commands_per_second, boot_id) = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
+            fields => fields?,
+        };
         Ok(Self {
             memory,
             disk,
@@ -234,6 +248,8 @@ impl<Context> Decode<Context> for Health {
             common_prefixes,
             requests,
             problems,
+            commands_per_second,
+            boot_id,
         })
     }
 }

@@ -12,6 +12,8 @@ fn report() -> Report {
         error_replies: Some(3),
         requests: Some(Requests::default()),
         problems: vec![Code::DiskStalled.with("stalled"), Code::ClientsRefused.with("refused")],
+        commands_per_second: Some(9),
+        boot_id: "boot".into(),
         ..Health::default()
     };
     Report { process: 7, clock_ahead_ms: -8, health, ..Report::default() }
@@ -29,6 +31,14 @@ fn a_starting_node_of_the_last_release_may_omit_the_health() {
     let (bytes, health) = (encode(&report()).unwrap(), encode(&report().health).unwrap());
     let read: Report = decode(&bytes[..bytes.len() - (health.len() - VERSION_BYTES)]).unwrap();
     assert_eq!((read.process, read.clock_ahead_ms, read.health), (7, -8, Health::default()));
+}
+
+#[test]
+fn the_last_release_sends_no_rate_and_no_boot_id() {
+    const VERSION_BYTES: usize = 1;
+    let (bytes, added) = (encode(&report()).unwrap(), encode(&(Some(9_u64), "boot".to_owned())).unwrap());
+    let read: Report = decode(&bytes[..bytes.len() - (added.len() - VERSION_BYTES)]).unwrap();
+    assert_eq!(read.health, Health { commands_per_second: None, boot_id: String::new(), ..report().health });
 }
 
 #[test]

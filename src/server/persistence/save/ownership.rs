@@ -93,6 +93,8 @@ impl<'d> RdbFiles<'d> {
         let path = self.dir.join(name);
         match fs::symlink_metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Writer::Nobody,
+            // Only a cache runs with a `dir` that it may not enter. It has warned of that, and its saves fail.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Writer::Nobody,
             // A file cannot replace a directory, so the save will report the error.
             Ok(found) if found.is_dir() => Writer::Nobody,
             _ if path.is_file() && self.is_last_save(name, &path) => Writer::ThisServer,
