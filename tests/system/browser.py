@@ -11,8 +11,7 @@ import subprocess
 from harness import HOST, free_port, start_process, wait_until
 
 FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-         "--disable-component-update", "--disable-sync", "--hide-scrollbars", "--no-proxy-server",
-         f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {HOST}"]
+         "--disable-component-update", "--disable-sync", "--hide-scrollbars", "--no-proxy-server"]
 
 
 def is_installed():
@@ -20,13 +19,16 @@ def is_installed():
 
 
 class Browser:
-    def __init__(self, profile):
+    def __init__(self, profile, other_host):
         self.port, self.session = free_port(), ""
         command = ["chromedriver", f"--port={self.port}"]
         self.driver = start_process(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
         # Chromium does not start as root with its sandbox.
         flags = [*FLAGS, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])]
+        flags.append(f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {HOST}, EXCLUDE {other_host}")
         options = {"goog:chromeOptions": {"binary": shutil.which("chromium"), "args": flags}, "goog:loggingPrefs": {"browser": "ALL"}}
+        # The tests' proxy has a certificate of its own.
+        options["acceptInsecureCerts"] = True
         try:
             wait_until("ChromeDriver is ready", lambda: self.call("/status")["ready"])
             self.session = "/session/" + self.call("/session", {"capabilities": {"alwaysMatch": options}})["sessionId"]
@@ -71,6 +73,14 @@ class Browser:
 
     def click(self, selector):
         self.call(self.element(selector) + "/click", {})
+
+    def point(self, selector, kind="mouse"):
+        """Moves the mouse onto an element, or taps it."""
+        target = self.call("/element", {"using": "css selector", "value": selector})
+        self.evaluate("arguments[0].scrollIntoView({block: 'center'})", target)
+        tap = [{"type": "pointerDown", "button": 0}, {"type": "pointerUp", "button": 0}] if kind == "touch" else []
+        steps = [{"type": "pointerMove", "origin": target, "x": 0, "y": 0}, *tap]
+        self.call("/actions", {"actions": [{"type": "pointer", "id": kind, "parameters": {"pointerType": kind}, "actions": steps}]})
 
     def emulate(self, width=1280, scheme="light", height=800):
         self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)

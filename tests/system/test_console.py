@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -192,3 +193,33 @@ def test_every_node_shows_the_cluster_and_waits_for_none(cluster):
         viewers = [pool.submit(state, asked) for _ in range(20)]
         assert fetch(asked, "/healthz")[0] == 200
         assert {viewer.result()[0] for viewer in viewers} == {200}
+
+
+def test_requests_across_shards_have_times_and_waits(sharded):
+    node, keys = sharded[-1], [f"key:{number}" for number in range(16)]
+    with node.client() as client:
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        for _ in range(10):
+            client.call("MSET", *(word for key in keys for word in (key, 1)))
+            client.call("MGET", *keys)
+    assert any(it[3][0] == b"MSET" and it[6][it[6].index(b"transaction") + 1] > 0 for it in node.call("SLOWLOG", "WAITS", -1))
+    assert b"wait-transaction" in node.call("LATENCY", "HISTOGRAM", "WAITS")
+
+    def total(command, field):
+        lines = [line for each in set(sharded) for line in each.call("INFO", "commandstats").decode().split()]
+        return sum(int(re.search(f"[:,]{field}=(\\d+)", line)[1]) for line in lines if line.startswith(f"cmdstat_{command}:"))
+
+    for command in ("mset", "mget"):
+        wait_until(f"{command} is counted and timed", lambda it=command: total(it, "calls") == 10 and total(it, "usec") > 0)
+
+
+def test_the_status_has_the_present_rate_of_each_node(cluster):
+    asked, busy, _ = cluster(settings={"cluster-balance": "off"}).nodes
+    with asked.client() as admin, busy.client() as client:
+
+        def rate(requests):
+            client.pipeline([("PING",)] * requests)
+            return {it["address"]: it["commands_per_second"] for it in json.loads(admin.call("CLUSTER", "STATUS", "JSON"))["nodes"]}[busy.address]
+
+        wait_until("the load is seen", lambda: rate(200))
+        wait_until("its end is seen", lambda: rate(0) == 0)

@@ -22,6 +22,7 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/console/main.js", SCRIPT, include_str!("assets/main.js")),
     ("/console/panels.js", SCRIPT, include_str!("assets/panels.js")),
     ("/console/charts.js", SCRIPT, include_str!("assets/charts.js")),
+    ("/console/patch.js", SCRIPT, include_str!("assets/patch.js")),
     ("/console/format.js", SCRIPT, include_str!("assets/format.js")),
 ];
 

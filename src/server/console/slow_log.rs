@@ -20,6 +20,7 @@ pub(super) fn of(server: &Server, permissions: &Permissions) -> Value {
         let is_visible = may_see_arguments(permissions, &args);
         let name = &entry.origin.name[..entry.origin.name.floor_char_boundary(CLIENT_NAME_MAX_BYTES)];
         json!({
+            "id": entry.id,
             "time_ms": entry.unix_seconds * 1000,
             "micros": entry.amount,
             "args": Value::from_iter(args.iter().take(if is_visible { args.len() } else { 1 }).map(|arg| printable(arg))),

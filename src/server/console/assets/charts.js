@@ -1,6 +1,6 @@
 // The time charts and the map of slots.
 
-import { count, duration, element, exact, span, time, title } from "./format.js";
+import { count, duration, element, exact, span, time, title, withData } from "./format.js";
 
 const HEIGHT = 132;
 const MARGIN = { left: 46, top: 6, bottom: 20 };
@@ -43,7 +43,7 @@ function stretches(points, column, stepMs) {
 }
 
 /** `series` names columns of the points. The legend shows the newest point, or the one under the pointer. */
-export function timeChart({ name, history, nowMs, width, series, format, isLogarithmic }) {
+export function timeChart({ name, history, nowMs, width, pointer, series, format, isLogarithmic }) {
   const points = history.points.filter(([ms]) => ms >= nowMs - SPANS_MINUTES.at(-1) * 60e3);
   const spanMs = 60e3 * SPANS_MINUTES.find((minutes) => !points.length || points[0][0] >= nowMs - minutes * 60e3);
   const values = points.flatMap((point) => series.map(({ column }) => point[column])).filter((it) => it !== null);
@@ -69,27 +69,18 @@ export function timeChart({ name, history, nowMs, width, series, format, isLogar
     }
   }
 
-  const legend = element("div", "legend");
-  const cursor = svg.appendChild(shape("line", { class: "cursor", y1: MARGIN.top, y2: bottom }));
-  const show = (pointed) => {
-    const point = pointed ?? points.at(-1);
-    const value = (column) => (point && point[column] !== null ? format(point[column]) : "–");
-    const entries = series.map(({ column, color, label }) => span(`dot ${color}`, label(value(column))));
-    legend.replaceChildren(...(pointed ? [span("muted", time(pointed[0]))] : []), ...entries);
-    cursor.style.display = pointed ? "" : "none";
-    if (pointed) ["x1", "x2"].forEach((end) => cursor.setAttribute(end, x(pointed[0])));
-  };
-  svg.addEventListener("pointermove", (event) => {
-    const distance = (point) => Math.abs(x(point[0]) - (event.clientX - svg.getBoundingClientRect().left));
-    show(points.toSorted((one, other) => distance(one) - distance(other))[0]);
-  });
-  svg.addEventListener("pointerleave", () => show());
-  show();
+  const distance = (point) => Math.abs(x(point[0]) - pointer.x);
+  const pointed = pointer && points.toSorted((one, other) => distance(one) - distance(other))[0];
+  if (pointed) svg.append(shape("line", { class: "cursor", x1: x(pointed[0]), x2: x(pointed[0]), y1: MARGIN.top, y2: bottom }));
+  const point = pointed ?? points.at(-1);
+  const value = (column) => (point && point[column] !== null ? format(point[column]) : "–");
+  const entries = series.map(({ column, color, label }) => span(`dot ${color}`, label(value(column))));
+  const legend = element("div", "legend", pointed && span("muted", time(pointed[0])), entries);
   return [title(name, "this node", legend), svg];
 }
 
 /** The shade follows the square root of the load, so that one hot key does not hide the rest. */
-export function slotMap(load, scope) {
+export function slotMap(load, scope, pointer) {
   const rates = load.commands_per_second;
   const busiest = Math.max(0, ...(rates ?? []));
   const describe = (index) => {
@@ -103,14 +94,12 @@ export function slotMap(load, scope) {
   };
   let usual = busiest ? `Busiest: ${describe(rates.indexOf(busiest))}` : "No commands with keys were sampled.";
   if (!rates) usual = `No load to show: ${load.unmeasured}.`;
-  const caption = element("p", "caption", usual);
+  const caption = element("p", "caption", pointer?.cell ? describe(Number(pointer.cell)) : usual);
   const cells = element("div", "cells", load.shards.map((_, index) => {
     const cell = span(load.migrating[index] ? "cell migrating" : "cell");
     if (busiest) cell.style.setProperty("--heat", `${100 * Math.sqrt(rates[index] / busiest)}%`);
-    cell.addEventListener("pointerenter", () => caption.replaceChildren(describe(index)));
-    return cell;
+    return withData(cell, { cell: index });
   }));
-  cells.addEventListener("pointerleave", () => caption.replaceChildren(usual));
   const legend = element(
     "div",
     "legend muted",

@@ -12,20 +12,30 @@ export const present = (children) => children.flat().filter((child) => child || 
 export const span = (className, ...children) => element("span", className, ...children);
 export const muted = (text) => element("p", "muted", text);
 
-export function title(name, scope, ...more) {
-  return element("div", "title", element("h2", "", name), span("muted", scope), ...more);
+export function title(heading, scope, ...more) {
+  return element("div", "title", element("h2", "", heading), span("muted", scope), ...more);
 }
 
-/** A heading that ends in `#` belongs to a column of numbers. */
-export function table(headings, rows) {
+export function withData(made, data) {
+  Object.assign(made.dataset, data);
+  return made;
+}
+
+/** A name that a user has chosen. Its writing direction does not affect its neighbours. */
+export const name = (text) => (text ? element("bdi", "", text) : span("muted", '""'));
+
+/** A heading that ends in `#` belongs to a column of numbers. `keys` identify the rows across refreshes. */
+export function table(headings, rows, keys) {
+  const labels = headings.map((heading) => heading.replace("#", ""));
   const cell = (tag, content, column) => element(tag, headings[column].endsWith("#") ? "number" : "", content);
-  const head = element("tr", "", headings.map((heading, column) => cell("th", heading.replace("#", ""), column)));
-  const body = rows.map((row) => element("tr", "", row.map((content, column) => cell("td", content, column))));
+  const head = element("tr", "", labels.map((label, column) => cell("th", label, column)));
+  const cells = (row) => row.map((content, column) => withData(cell("td", content, column), { label: labels[column] }));
+  const body = rows.map((row, index) => withData(element("tr", "", cells(row)), { key: keys[index] }));
   return element("div", "scroll", element("table", "", element("thead", "", head), element("tbody", "", body)));
 }
 
 export function figures(pairs) {
-  const pair = ([name, value]) => element("div", "", element("dt", "", name), element("dd", "", value));
+  const pair = ([key, value]) => withData(element("div", "", element("dt", "", key), element("dd", "", value)), { key });
   return element("dl", "", Object.entries(pairs).filter(([, value]) => value).map(pair));
 }
 
@@ -47,6 +57,8 @@ export const count = (value) => scaled(value, 1000, ["", "k", "M", "G"]);
 export const bytes = (value) => scaled(value, 1024, [" B", " KiB", " MiB", " GiB", " TiB"]);
 export const nanos = (value) => scaled(value, 1000, [" ns", " µs", " ms", " s"]);
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** Swedish dates follow ISO 8601. */
+export const date = (ms) => new Date(ms).toLocaleDateString("sv");
 export const time = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 
 export function duration(ms) {

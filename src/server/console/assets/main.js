@@ -2,6 +2,7 @@
 
 import { duration, present, time } from "./format.js";
 import { PANELS, health } from "./panels.js";
+import { patchChildren } from "./patch.js";
 
 const POLL_MS = 2000;
 const TIMEOUT_MS = 8000;
@@ -15,7 +16,11 @@ const form = byId("login");
 let shown = null;
 /** Counts polls, so that the answer to one from before a login or logout is dropped. */
 let polls = 0;
+/** Whether the node has served the page without a login. */
+let isOpen = false;
 let timer;
+/** What is under the mouse, or was last tapped: its section, its `data-cell` if any, and the distance from the chart's left edge. */
+let pointer = null;
 
 async function request(path, options) {
   try {
@@ -32,19 +37,20 @@ function notify(text) {
   main.classList.toggle("stale", Boolean(text));
 }
 
-function draw(state) {
-  const selection = getSelection();
-  for (const [id, panel] of Object.entries(PANELS)) {
+function draw(state, ids = Object.keys(PANELS)) {
+  for (const id of ids) {
     const section = byId(id);
-    // Somebody is copying a key or a command.
-    if (["hot-keys", "slow-log"].includes(id) && !selection.isCollapsed && section.contains(selection.anchorNode)) continue;
-    const style = getComputedStyle(section);
-    const content = panel(state, section.clientWidth - 2 * parseFloat(style.paddingLeft));
-    const { scrollLeft = 0, scrollTop = 0 } = section.querySelector(".scroll") ?? {};
+    const width = section.clientWidth - 2 * parseFloat(getComputedStyle(section).paddingLeft);
+    const content = PANELS[id](state, { width, pointer: pointer?.id === id ? pointer : null });
     section.hidden = !content;
-    section.replaceChildren(...present(content || []));
-    section.querySelector(".scroll")?.scrollTo(scrollLeft, scrollTop);
+    patchChildren(section, present(content || []));
   }
+}
+
+function point({ target, clientX }) {
+  const [area, before] = [target.closest("svg, .cells"), pointer];
+  pointer = area && { id: area.closest("section").id, cell: target.dataset.cell, x: clientX - area.getBoundingClientRect().left };
+  if (shown) draw(shown.state, new Set(present([before?.id, pointer?.id])));
 }
 
 function show(state) {
@@ -52,9 +58,10 @@ function show(state) {
   main.hidden = byId("session").hidden = false;
   notify("");
   document.title = `${health(state)[0]} · kvorum`;
-  byId("about").textContent = `${state.about.version} · ${location.host} · updated ${time(shown.atMs)}`;
-  byId("user").textContent = state.about.user;
-  byId("session").textContent = sessionStorage.getItem(TOKEN) ? "Log out" : "Log in";
+  const write = (id, ...texts) => patchChildren(byId(id), texts.map((text) => new Text(text)));
+  write("about", `${state.about.version} · ${location.host} · updated `, time(shown.atMs));
+  write("user", state.about.user);
+  write("session", sessionStorage.getItem(TOKEN) ? "Log out" : "Log in");
   draw(state);
 }
 
@@ -78,6 +85,7 @@ function askForLogin(why) {
   notify("");
   form.hidden = false;
   byId("login-error").textContent = why;
+  byId("cancel").hidden = !isOpen;
   byId("login-plain").hidden = isSecureContext;
   form.elements.password.focus();
 }
@@ -89,6 +97,7 @@ async function poll() {
   if (shown && Date.now() - shown.atMs > TIMEOUT_MS && byId("notice").hidden) markStale("Asking the node again.");
   const { code, body } = await request("state", { headers: token ? { Authorization: `Bearer ${token}` } : {} });
   if (number !== polls) return;
+  if (!token && code) isOpen = code === 200;
   if (code === 401) {
     sessionStorage.removeItem(TOKEN);
     return askForLogin(token ? body.error : "");
@@ -112,6 +121,11 @@ form.addEventListener("submit", async (event) => {
   poll();
 });
 
+byId("cancel").addEventListener("click", () => {
+  form.hidden = true;
+  poll();
+});
+
 byId("session").addEventListener("click", () => {
   if (!sessionStorage.getItem(TOKEN)) return askForLogin("");
   sessionStorage.removeItem(TOKEN);
@@ -120,5 +134,7 @@ byId("session").addEventListener("click", () => {
 });
 
 document.addEventListener("visibilitychange", () => document.hidden || !form.hidden || poll());
+for (const name of ["pointermove", "pointerdown"]) document.documentElement.addEventListener(name, point);
+document.documentElement.addEventListener("pointerleave", (event) => event.pointerType === "mouse" && point(event));
 addEventListener("resize", () => shown && draw(shown.state));
 poll();

@@ -2,14 +2,17 @@
 
 import { slotMap, timeChart } from "./charts.js";
 import {
-  bar, bytes, capitalized, count, duration, element, exact, figures, muted, nanos, span, sum, table, time, title,
+  bar, bytes, capitalized, count, date, duration, element, exact, figures, muted, name, nanos, span, sum, table, time, title,
 } from "./format.js";
 
-const SLOT_COUNT = 16384;
+/** The work of a move besides its copy, as a number of bytes. */
+const MOVE_BYTES = 1 << 20;
 const FINISHED_JOBS_SHOWN_MAX = 3;
 const NODE_COLORS = { up: "good", down: "bad", suspect: "bad", lost: "bad" };
 
 const scope = (state) => (state.about.cluster ? "whole cluster" : "this server");
+/** A cluster's load is the average that its balancer keeps. */
+const sampled = (state) => `${scope(state)}, ${state.about.cluster ? "average of the last minutes" : "last seconds"}`;
 const addresses = (status) => new Map(status.nodes.map((node) => [node.id, node.address]));
 
 /** Why a part of the state has no content, if it has none. */
@@ -19,9 +22,9 @@ function absence(part) {
   if (part.cluster === null) return part.removed ? "This node was removed from its cluster." : "This node is not in a cluster yet.";
 }
 
-const panel = (name, part, content) => (state, width) => {
+const panel = (heading, part, content) => (state, view) => {
   const why = absence(state[part]);
-  return why ? [title(name), muted(why)] : content(state[part], state, width);
+  return why ? [title(heading), muted(why)] : content(state[part], state, view);
 };
 
 function reasons(problems, notes = []) {
@@ -45,10 +48,11 @@ function rebootAdvice(status) {
 }
 
 function verdict(state) {
-  const { status, node, load, about } = state;
+  const { status, node, about } = state;
   const [word, color] = health(state);
   const of = (all, test) => `${all.filter(test).length} of ${all.length}`;
   const isComplete = status.shards && (!about.cluster || status.shards.every((it) => it.leader || !it.slots));
+  const rates = status.nodes?.filter((it) => it.up).map((it) => it.commands_per_second);
   const own = about.cluster ? ", this node" : "";
   const limit = node.memory_max_bytes ? ` of ${bytes(node.memory_max_bytes)}` : "";
   const summary = figures({
@@ -56,7 +60,7 @@ function verdict(state) {
     "Shards led": status.nodes && of(status.shards, (it) => it.leader),
     Keys: isComplete && count(sum(status.shards.map((it) => it.keys))),
     Data: isComplete && bytes(sum(status.shards.map((it) => it.bytes))),
-    "Commands/s, cluster": about.cluster && load.commands_per_second && count(sum(load.commands_per_second)),
+    "Commands/s, cluster": rates?.every((it) => it !== null) && count(sum(rates)),
     [`Memory${own}`]: node.history && bytes(node.memory_bytes) + limit,
     [`Uptime${own}`]: node.history && duration(about.now_ms - node.started_ms),
   });
@@ -66,15 +70,35 @@ function verdict(state) {
   return [element("div", "summary", head, summary), reasons(problems, [...paused, ...(status.notes ?? [])])];
 }
 
-const chart = (name, options) => panel(name, "node", (node, state, width) => [
-  ...timeChart({ name, history: node.history, nowMs: state.about.now_ms, width, ...options }),
-  options.isLogarithmic && !node.tracks_latency && muted("Execution is not timed while latency-tracking is off."),
-]);
+/** The history has a point every few seconds, so the present rate is added to it. */
+function throughput({ history, commands_per_second: rate }, { about }, view) {
+  return timeChart({
+    ...view,
+    name: "Throughput",
+    history: { ...history, points: [...history.points, [about.now_ms, rate]] },
+    nowMs: about.now_ms,
+    format: count,
+    series: [{ column: 1, color: "accent", label: (value) => `${value} commands/s` }],
+  });
+}
 
-const share = (part, whole) => Object.assign(span("", bytes(part)), { title: `of ${bytes(whole)}` });
+function latency({ history, tracks_latency: isTracked }, { about }, view) {
+  const series = [
+    { column: 2, color: "muted", label: (value) => `execution p50 ${value}` },
+    { column: 3, color: "accent", label: (value) => `p99 ${value}` },
+    { column: 4, color: "second", label: (value) => `waits p99 ${value}` },
+  ];
+  return [
+    ...timeChart({ ...view, name: "Latency", history, nowMs: about.now_ms, format: nanos, isLogarithmic: true, series }),
+    !isTracked && muted("Execution is not timed while latency-tracking is off."),
+  ];
+}
+
+const share = (part, whole) => [bytes(part), span("muted", ` of ${bytes(whole)}`)];
 
 function nodes(status) {
-  const rows = status.nodes.toSorted((one, other) => one.address.localeCompare(other.address)).map((node) => {
+  const sorted = status.nodes.toSorted((one, other) => one.address.localeCompare(other.address));
+  const rows = sorted.map((node) => {
     const held = status.shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.id));
     return [
       [node.address, node.id === status.node && span("muted", " (this)")],
@@ -90,7 +114,7 @@ function nodes(status) {
     ];
   });
   const headings = ["Address", "State", "Zone", "Metadata", "Leads#", "Replicas#", "Data#", "Memory#", "Free disk#", "Errors#"];
-  return [title("Nodes", "whole cluster"), table(headings, rows)];
+  return [title("Nodes", "whole cluster"), table(headings, rows, sorted.map((node) => node.id))];
 }
 
 function follower(replica, address, leader) {
@@ -100,9 +124,9 @@ function follower(replica, address, leader) {
     [replica.untrusted, "warn", "may lack entries"],
     [!replica.voter, "warn", "non-voter"],
     [!leader, "muted", "up"],
-    [true, "good", count(replica.lag ?? 0)],
+    [true, "good", `lag ${count(replica.lag ?? 0)}`],
   ].find(([holds]) => holds).slice(1);
-  return Object.assign(span(`dot ${color}`, text), { title: address.get(replica.node) });
+  return span("", address.get(replica.node), " ", span(`dot ${color}`, text));
 }
 
 function shards(status, state) {
@@ -111,29 +135,39 @@ function shards(status, state) {
     const followers = address && shard.replicas.filter((replica) => replica.node !== shard.leader);
     const replication = address ? [
       address.get(shard.leader) ?? span(shard.state === "new" ? "muted" : "bad", "none"),
-      span("replicas", followers.map((replica) => follower(replica, address, shard.leader))),
+      span("lines", followers.map((replica) => follower(replica, address, shard.leader))),
     ] : [];
     const remark = shard.moving ? "moving" : shard.state !== "active" && shard.state;
     const keys = address && !shard.leader ? "–" : count(shard.keys);
     return [[shard.shard, remark && span("warn", ` ${remark}`)], ...replication, exact(shard.slots), keys, bytes(shard.bytes)];
   });
-  const headings = ["Shard", ...(address ? ["Leader", "Followers' lag"] : []), "Slots#", "Keys#", "Data#"];
-  return [title("Shards", scope(state)), table(headings, rows)];
+  const headings = ["Shard", ...(address ? ["Leader", "Followers"] : []), "Slots#", "Keys#", "Data#"];
+  return [title("Shards", scope(state)), table(headings, rows, status.shards.map((shard) => shard.shard))];
+}
+
+/** By job, the most work of each kind that this page has seen. The cluster reports only the slots that are left. */
+const totals = new Map();
+
+/** The finished part of a job, to which its replica moves and its slots contribute equally. */
+function finishedPart(it) {
+  const left = [it.bytes_left + it.moves_left * MOVE_BYTES, it.slots_left];
+  const done = [it.bytes_done + it.moves_done * MOVE_BYTES, 0];
+  const total = left.map((work, kind) => Math.max(work + done[kind], totals.get(it.job)?.[kind] ?? 0));
+  totals.set(it.job, total);
+  const parts = total.flatMap((work, kind) => (work ? [1 - left[kind] / work] : []));
+  return parts.length ? sum(parts) / parts.length : 0;
 }
 
 function job(it) {
-  const moves = it.moves_done + it.moves_left;
-  let [part, progress] = [null, it.state];
-  if (it.moves_left) {
-    part = it.moves_done / moves;
-    progress = `${it.moves_done} of ${moves} moves, ${bytes(it.bytes_left)} and about ${duration(it.seconds_left * 1000)} left`;
-  } else if (it.slots_left) {
-    part = 1 - it.slots_left / SLOT_COUNT;
-    progress = `${exact(it.slots_left)} of ${exact(SLOT_COUNT)} slots have yet to migrate`;
-  }
-  const name = span("", capitalized(it.text.split(": ")[0]));
+  const part = it.state === "running" ? finishedPart(it) : null;
+  const remaining = `about ${duration(it.seconds_left * 1000)}`;
+  const progress = [
+    it.moves_left && `${it.moves_done} of ${it.moves_done + it.moves_left} moves, ${bytes(it.bytes_left)} and ${remaining} left`,
+    it.slots_left && `${exact(it.slots_left)} slots have yet to migrate`,
+  ].filter(Boolean).join("; ") || it.state;
+  const subject = span("", capitalized(it.text.split(": ")[0]));
   const obstacle = it.obstacle && element("p", "warn", capitalized(it.obstacle));
-  return element("div", "job", element("p", "", name, span("muted", progress)), part !== null && bar(part), obstacle);
+  return element("div", "job", element("p", "", subject, span("muted", progress)), part !== null && bar(part), obstacle);
 }
 
 function jobs(status) {
@@ -164,51 +198,42 @@ function backup(it, state) {
 
 function hotKeys({ keys }, state) {
   const rows = keys.map((it) => [
-    element("code", "", it.key), it.slot, count(it.commands_per_second), [`${(100 * it.share).toFixed(1)} %`, bar(it.share)],
+    element("code", "", name(it.key)), it.slot, count(it.commands_per_second), [`${(100 * it.share).toFixed(1)} %`, bar(it.share)],
   ]);
-  const content = rows.length ? table(["Key", "Slot#", "Commands/s#", "Share of load#"], rows) : muted("No key is busy.");
-  return [title("Hot keys", `${scope(state)}, sampled`), content];
+  const headings = ["Key", "Slot#", "Commands/s#", "Share of load#"];
+  return [title("Hot keys", sampled(state)), rows.length ? table(headings, rows, keys.map((it) => it.key)) : muted("No key is busy.")];
 }
 
 function searchIndexes({ indexes }) {
   const rows = indexes.map((it) => [
-    element("code", "", it.name), count(it.documents), count(it.failures), bytes(it.bytes), `${Math.floor(100 * it.built)} %`,
+    element("code", "", name(it.name)), count(it.documents), count(it.failures), bytes(it.bytes), `${Math.floor(100 * it.built)} %`,
   ]);
-  const content = rows.length ? table(["Index", "Documents#", "Failed#", "Memory#", "Built#"], rows) : muted("No index exists.");
+  const headings = ["Index", "Documents#", "Failed#", "Memory#", "Built#"];
+  const content = rows.length ? table(headings, rows, indexes.map((it) => it.name)) : muted("No index exists.");
   return [title("Search indexes", "this node"), content];
 }
 
 function slowLog({ entries, threshold_micros: threshold }) {
   const word = (arg) => (/^[^\s"]+$/.test(arg) ? arg : `"${arg.replaceAll('"', '\\"')}"`);
   const rows = entries.map((it) => [
-    element("code", "", it.args.map(word).join(" "), it.hidden && span("muted", " (arguments hidden)")),
+    element("code", "", it.args.flatMap((arg) => [" ", name(word(arg))]).slice(1), it.hidden && span("muted", " (arguments hidden)")),
     nanos(it.micros * 1000),
-    Object.assign(span("muted", it.client_name || it.client), { title: it.client }),
-    span("muted", time(it.time_ms)),
+    span("muted lines", it.client_name && name(it.client_name), span("", it.client)),
+    span("muted lines", span("", date(it.time_ms)), span("", time(it.time_ms))),
   ]);
-  const content = rows.length ? table(["Command", "Duration#", "Client", "Time#"], rows) : muted("None are logged.");
+  const headings = ["Command", "Duration#", "Client", "Time#"];
+  const content = rows.length ? table(headings, rows, entries.map((it) => it.id)) : muted("None are logged.");
   return [title("Slow commands", threshold < 0 ? "the slow log is off" : `this node, from ${nanos(threshold * 1000)}`), content];
 }
 
 const inCluster = (content) => (state) => state.about.cluster && content(state);
 
-/** By the ID of its section, a function from the state and the section's width to its content. */
+/** By the ID of its section, a function from the state and the view (the section's width, and the pointer) to its content. */
 export const PANELS = {
   verdict,
-  throughput: chart("Throughput", {
-    format: count,
-    series: [{ column: 1, color: "accent", label: (value) => `${value} commands/s` }],
-  }),
-  latency: chart("Latency", {
-    format: nanos,
-    isLogarithmic: true,
-    series: [
-      { column: 2, color: "muted", label: (value) => `execution p50 ${value}` },
-      { column: 3, color: "accent", label: (value) => `p99 ${value}` },
-      { column: 4, color: "second", label: (value) => `waits p99 ${value}` },
-    ],
-  }),
-  load: panel("Load over slots", "load", (load, state) => slotMap(load, scope(state))),
+  throughput: panel("Throughput", "node", throughput),
+  latency: panel("Latency", "node", latency),
+  load: panel("Load over slots", "load", (load, state, view) => slotMap(load, sampled(state), view.pointer)),
   nodes: inCluster(panel("Nodes", "status", nodes)),
   shards: panel("Shards", "status", shards),
   backup: panel("Backups", "backup", backup),
