@@ -5,7 +5,7 @@ SHELL ["/bin/bash", "-o", "pipefail", "-c"]
 # RocksDB's bindings are made with libclang; which version of it does not matter.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends clang libclang-dev \
+    && apt-get install -y --no-install-recommends clang libclang-dev python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 # Dependencies are compiled before the sources are there, so that a change of ours keeps that layer:
@@ -24,35 +24,51 @@ COPY src ./src
 # Newer than what was built from the empty files, whatever time the sources carry.
 RUN find src -name '*.rs' -exec touch {} + \
     && cargo build --config profile.release.package.kvorum.codegen-units=1 --release --locked --bin kvorum \
-    && strip target/release/kvorum
+    && install -D --strip target/release/kvorum /program/bin/kvorum
+COPY LICENSE /program/share/doc/kvorum/copyright
+COPY scripts/third_party.py ./
+RUN python3 third_party.py > /program/share/doc/kvorum/THIRD-PARTY
+
+# `--build-context program=DIRECTORY` takes the program from an unpacked tarball of `make dist` instead, and compiles nothing.
+FROM scratch AS program
+COPY --from=build /program /
 
 FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="kvorum" \
       org.opencontainers.image.description="A Redis-protocol store that loses no acknowledged write" \
+      org.opencontainers.image.version="0.9.0" \
       org.opencontainers.image.licenses="Apache-2.0"
-# Backups to S3 verify the server with the system's CAs.
+# Backups to S3 verify the server with the system's CAs. The chart asks Kubernetes with curl. The other names of the user, and the
+# mode of /data, are for `--user`.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates \
+    && apt-get install -y --no-install-recommends ca-certificates curl redis-tools \
     && rm -rf /var/lib/apt/lists/* \
-    && groupadd --system --gid 999 kvorum \
-    && useradd --system --uid 999 --gid kvorum --home-dir /data --no-create-home kvorum \
-    && install -d -o kvorum -g kvorum -m 750 /data
-COPY --from=build /build/target/release/kvorum /usr/local/bin/kvorum
+    && userdel redis \
+    && for name in kvorum redis valkey; do \
+        groupadd --system --non-unique --gid 999 "$name" \
+        && useradd --system --non-unique --uid 999 --gid "$name" --home-dir /data --no-create-home "$name" || exit; \
+    done \
+    && install -d -o kvorum -g kvorum -m 1777 /data
+COPY --from=program /bin/kvorum /usr/local/libexec/
+COPY --from=program /share/doc/kvorum/copyright /share/doc/kvorum/THIRD-PARTY /usr/share/doc/kvorum/
 COPY configs /etc/kvorum
 # In a container the volume and the published port are right, whichever of these files is named.
 RUN find /etc/kvorum -name '*.toml' ! -name container.toml \
-    -exec sed -i -E 's/^(bind|dir) = /# container.toml has it: &/' {} +
-USER 999:999
+    -exec sed -i -E 's/^(bind|dir) = /# container.toml has it: &/' {} + \
+    && install /etc/kvorum/image/* /usr/local/bin \
+    && rm -r /etc/kvorum/image \
+    && ln -s redis-server /usr/local/bin/valkey-server \
+    && ln -s redis-server /usr/local/bin/redis-stack-server \
+    && ln -s redis-cli /usr/local/bin/valkey-cli \
+    && ln -s /usr/bin/redis-benchmark /usr/local/bin/valkey-benchmark
+ENV KVORUM_CONTROL_SOCKET=kvorum
+# The container starts as root, to take over a directory that Docker has created. configs/image/kvorum then drops root.
 WORKDIR /data
 VOLUME /data
 EXPOSE 6379
-# A server that answers PING is well, also one that asks for a password first or has no place for more clients. One that is still
-# loading (LOADING) is not yet, and one that cannot write its log any more ends by itself. The shell does this, so no client need be in
-# the image. Where setting port is another, KVORUM_PORT has to say so.
-HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 \
-    CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/${KVORUM_PORT:-6379} && printf 'PING\\r\\n' >&3 && read -r -t 2 -u 3 reply && [[ $reply == +PONG* || $reply == -NOAUTH* || $reply == '-ERR max number of clients'* ]]"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=10m --retries=3 CMD ["kvorum", "health"]
 # SIGTERM ends the server cleanly.
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["kvorum", "server", "--defaults", "/etc/kvorum/container.toml"]
-CMD []
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["redis-server"]

@@ -25,10 +25,10 @@ class InForce(NamedTuple):
 def command_of(path, pattern):
     """The arguments after `kvorum server` in one of the project's files."""
     line = re.search(pattern, (ROOT / path).read_text(), re.MULTILINE)[1]
-    return shlex.split(line.replace("/etc/kvorum/container.toml", str(CONFIGS / "container.toml")).replace('",', '"'))
+    return shlex.split(line.replace("/etc/kvorum/container.toml", str(CONFIGS / "container.toml")))
 
 
-IMAGE = command_of("Dockerfile", r'^ENTRYPOINT \["kvorum", "server", (.*)\]')
+IMAGE = command_of("configs/image/redis-server", r'^exec kvorum server (.*) "\$@"')
 DROP_IN = command_of("configs/package/redis-server.conf", r"kvorum server /etc/redis/(.*)")
 # The arguments, the text of redis.conf, and what must be in force.
 WAYS = {
