@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# Removes the members whose pods an upgrade is about to delete, and returns when their data has moved to the others.
+# Checks the server's arguments, which it is given. Then removes the members whose pods an upgrade is about to delete, and returns
+# when their data has moved to the others.
 # The pods are $STATEFUL_SET-N.$DOMAIN, and those with N below $NODES stay.
 set -euo pipefail
+kvorum server --check "$@"
+
 # A Secret made from a file may end in a newline, which the server ignores too.
 KVORUM_PASSWORD=${KVORUM_PASSWORD%%[$'\r\n']*}
 

@@ -1,4 +1,4 @@
-{{- $labels := merge (include "kvorum.labels" . | fromYaml) .Values.monitoring.labels }}
+{{- $labels := merge (include "kvorum.labels" . | fromJson) .Values.monitoring.labels }}
 {{- if .Values.monitoring.serviceMonitor }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -8,7 +8,7 @@ metadata:
 spec:
   # The headless service, which also lists the pods that are not ready.
   selector:
-    matchLabels: {{- include "kvorum.selector" . | nindent 6 }}
+    matchLabels: {{ include "kvorum.selector" . }}
   # The alert rules expect the job name kvorum.
   jobLabel: app.kubernetes.io/name
   endpoints:
