@@ -139,9 +139,9 @@ test-packages: setup build ## install the .deb, the tarball, the crate and the G
 test-s3: setup build ## backups in a real S3 server, SeaweedFS; needs micromamba
 	$(PYTEST) tests/s3 $(ARGS)
 
-.PHONY: test-kubernetes
-test-kubernetes: setup build ## the Helm chart against a real API server, and the Compose file; needs root and micromamba
-	$(PYTEST) tests/kubernetes $(ARGS)
+.PHONY: test-containers
+test-containers: setup build ## the image, Compose, the chart on a kubelet, and the .deb under systemd; needs root and micromamba
+	$(PYTEST) tests/containers $(ARGS)
 
 .PHONY: test-console
 test-console: setup build ## the web console in headless Chromium; needs chromium and chromedriver

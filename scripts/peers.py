@@ -41,7 +41,7 @@ class Peer:
 
 PEERS = {"redis8": Peer("redis", "8.8", "trixie", "8"), "valkey": Peer("valkey", "9.1", "forky", "9")}
 KVROCKS_VERSION = "2.14"
-CONTAINER_TOOLS = ("kubernetes-server=1.34", "kubernetes-helm=4", "etcd", "docker-compose")
+KUBERNETES = ("kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd", "coredns")
 
 
 def build(peer: Peer, prefix: Path) -> None:
@@ -103,8 +103,8 @@ def conda_tool(group: str, packages: tuple[str, ...], name: str) -> Path:
 
 
 def container_tool(name: str) -> Path:
-    """The path of helm, etcd, docker-compose or a Kubernetes server, for `make test-kubernetes`."""
-    return conda_tool("containers", CONTAINER_TOOLS, name)
+    """The path of docker-compose, or of a program of Kubernetes, for `make test-containers`."""
+    return conda_tool("compose", (name,), name) if name == "docker-compose" else conda_tool("kubernetes", KUBERNETES, name)
 
 
 def etcd_program(name: str) -> Path:

@@ -12,7 +12,8 @@ from harness import CANNOT_RUN, ROOT, wait_until
 from programs import run_program
 from recording import check_histories
 
-LEFT_OUT_MAX = 41
+# Besides tests/containers, which needs container runtimes.
+LEFT_OUT_MAX = 39
 # These Rust tests are marked `ignore` because another test starts them.
 RUN_BY_OTHERS = {"one_simulation", "a_full_tmpfs_stalls"}
 # A developer runs it, to write the replay corpus of a release.
@@ -55,7 +56,7 @@ def test_every_executable_is_run():
 
 @pytest.mark.heavy
 def test_few_cases_are_left_out():
-    command = [sys.executable, "-m", "pytest", "tests", "--collect-only", "--quiet", "-m", "slow"]
+    command = [sys.executable, "-m", "pytest", "tests", "--collect-only", "--quiet", "-m", "slow", "--ignore=tests/containers"]
     left_out = [line for line in run_program(*command).splitlines() if "::" in line]
     rust = "".join(path.read_text() for folder in ("src", "tests") for path in (ROOT / folder).rglob("*.rs"))
     left_out += set(re.findall(r"(?s)#\[ignore.*?fn (\w+)", rust)) - RUN_BY_OTHERS
