@@ -159,7 +159,7 @@ def test_the_verdict_mentions_failing_backups(server, browser, tmp_path):
     (tmp_path / "file").touch()
     visit(browser, server({"http-port": free_port(), "backup-url": f"file://{tmp_path}/file/archive"}))
     browser.wait_for("#backup", "failing")
-    assert "Backups: " in browser.text("#verdict")
+    browser.wait_for("#verdict", "backup-failing")
     keep(browser, "backups-failing")
 
 
