@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from clusters import identity, status, wait_healthy
-from harness import HOST, free_port, kvorum_binary, wait_until
+from harness import HOST, Client, free_port, kvorum_binary, wait_until
 
 MUST_STAY = 3
 
@@ -49,11 +49,11 @@ def test_health_needs_no_password_and_no_port(server):
 
 
 def test_a_server_that_loads_is_not_healthy(server, tmp_path):
-    # The server waits to read its boot ID from this pipe.
-    os.mkfifo(tmp_path / "BOOT")
-    node = in_container(server(directory=tmp_path, start=False))
+    (tmp_path / "appendonly.aof").write_bytes(Client.encode(["EVAL", "while true do end", 0]))
+    node = in_container(server({"appendonly": "yes", "script-max-steps": 10**12}, directory=tmp_path, start=False))
     node.launch()
-    wait_for(node, "health", 1, "loading")
+    wait_until("the replay", lambda: "loading append-only files" in node.log_tail())
+    assert ask(node, "health") == (1, "not ready: the dataset is loading\n")
 
 
 @pytest.mark.heavy
